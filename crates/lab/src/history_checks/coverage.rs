@@ -76,7 +76,7 @@ pub fn members(operation: Operation) -> Members {
         ListKeyPolicies => &[(Timeless, "PolicyNames NextMarker Truncated")],
         ListResourceTags => &[(Modeled, "Tags"), PAGE],
         ListAliases => &[
-            (Modeled, "AliasName AliasArn TargetKeyId"),
+            (Modeled, "AliasName AliasArn TargetKeyId AliasCount"),
             PAGE,
             (CLOCK, "CreationDate LastUpdatedDate"),
         ],

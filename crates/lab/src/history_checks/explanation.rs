@@ -1,7 +1,7 @@
 //! Puts a stale or impossible response into one plain sentence, such as "Node 1 decrypted at 4.2 s as if the key had not
 //! been disabled at 3.9 s; it had been cut off from its quorum since 3.0 s."
 
-use keyrum_types::Operation::{self, *};
+use keyrum_types::Operation::*;
 
 use crate::experiment::{Call, Experiment, FaultWindow, Outcome};
 
@@ -23,12 +23,7 @@ pub(super) fn sentence(experiment: &Experiment, calls: &[usize], offender: usize
         None => "with a result that no request explains".to_owned(),
         Some(other) => {
             let at = seconds(end(other), digits);
-            match other
-                .outcome
-                .response()
-                .and(other.kms_operation())
-                .and_then(change)
-            {
+            match other.outcome.response().and(change(other)) {
                 Some((subject, done)) => format!("as if {subject} had not been {done} at {at}"),
                 None => format!(
                     "from older state than {} had shown at {at}",
@@ -68,8 +63,8 @@ fn action(call: &Call) -> String {
 }
 
 /// Returns what a write changes, and how, or `None` for a read.
-fn change(operation: Operation) -> Option<(&'static str, &'static str)> {
-    Some(match operation {
+fn change(call: &Call) -> Option<(&'static str, &'static str)> {
+    Some(match call.kms_operation()? {
         CreateKey => ("the key", "created"),
         EnableKey => ("the key", "enabled"),
         DisableKey => ("the key", "disabled"),
@@ -82,6 +77,9 @@ fn change(operation: Operation) -> Option<(&'static str, &'static str)> {
         UpdatePrimaryRegion => ("the primary Region", "changed"),
         ImportKeyMaterial => ("the key material", "imported"),
         DeleteImportedKeyMaterial => ("the key material", "deleted"),
+        EnableKeyRotation if !call.input["RotationPeriodInDays"].is_null() => {
+            ("the rotation period", "set")
+        }
         EnableKeyRotation => ("rotation", "enabled"),
         DisableKeyRotation => ("rotation", "disabled"),
         TagResource => ("the tag", "set"),

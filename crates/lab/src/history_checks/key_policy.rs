@@ -1,4 +1,4 @@
-//! A conservative evaluator of key policies. It decides only what a policy certainly allows or forbids.
+//! A conservative evaluator of key policies and grants. It decides only what they certainly allow or forbid.
 
 use serde_json::Value;
 
@@ -31,9 +31,9 @@ pub(super) enum Decision {
     Unknown,
 }
 
-/// Whether a statement, or a part of it, applies to a request.
+/// Whether a grant or a statement, or a part of it, applies to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Match {
+pub(super) enum Match {
     No,
     Maybe,
     Yes,
@@ -88,12 +88,40 @@ pub(super) fn default_policy(account: &str) -> String {
     serde_json::json!({ "Statement": statement }).to_string()
 }
 
-/// Returns false if a policy certainly has no `Deny` statement.
-pub(super) fn may_have_deny(policy: &str) -> bool {
-    let Ok(policy) = serde_json::from_str::<Value>(policy) else {
-        return true;
+/// Returns false if a policy certainly has no `Deny` statement for an action.
+pub(super) fn may_deny(policy: &str, caller: Caller<'_>, action: &str) -> bool {
+    let policy = serde_json::from_str::<Value>(policy).ok();
+    policy.is_none_or(|policy| best_match(&policy, "Deny", caller, action) != Match::No)
+}
+
+/// Returns whether a grant with these terms allows an action of a call.
+pub(super) fn match_grant(terms: &Value, caller: Caller<'_>, action: &str, call: &Call) -> Match {
+    if !one_or_many(&terms["Operations"]).any(|operation| operation == action) {
+        return Match::No;
+    }
+    let context = &call.input[match action {
+        "ReEncryptFrom" => "SourceEncryptionContext",
+        "ReEncryptTo" => "DestinationEncryptionContext",
+        _ => "EncryptionContext",
+    }];
+    let is_met = |(kind, required): (&String, &Value)| match (kind.as_str(), required.as_object()) {
+        ("EncryptionContextEquals", _) => required == context,
+        ("EncryptionContextSubset", Some(pairs)) => {
+            pairs.iter().all(|(name, value)| context[name] == *value)
+        }
+        _ => false,
     };
-    one_or_many(&policy["Statement"]).any(|statement| statement["Effect"] != "Allow")
+    // A grant cannot allow a wider one, and an application's user or role may need an identity policy too.
+    let is_certain = terms["Constraints"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(is_met)
+        && action != "CreateGrant"
+        && caller.identity != Identity::Unknown;
+    let grantee = terms["GranteePrincipal"].as_str();
+    let grantee = grantee.map_or(Match::Maybe, |grantee| caller.matches(grantee));
+    grantee.min(if is_certain { Match::Yes } else { Match::Maybe })
 }
 
 /// Evaluates a policy for an action, which is given without the prefix `kms:`.
@@ -101,19 +129,22 @@ pub(super) fn decide(policy: &str, caller: Caller<'_>, action: &str) -> Decision
     let Ok(policy) = serde_json::from_str::<Value>(policy) else {
         return Decision::Unknown;
     };
-    let action = format!("kms:{}", action.to_ascii_lowercase());
-    let best_match = |effect: &str| {
-        let statements = one_or_many(&policy["Statement"]);
-        let statements = statements.filter(|statement| statement["Effect"] == effect);
-        let matches = statements.map(|statement| match_statement(statement, caller, &action));
-        matches.max().unwrap_or(Match::No)
-    };
-    match (best_match("Deny"), best_match("Allow")) {
+    let [deny, allow] = ["Deny", "Allow"].map(|effect| best_match(&policy, effect, caller, action));
+    match (deny, allow) {
         (Match::Yes, _) => Decision::Denies,
         (_, Match::No) => Decision::DoesNotAllow,
         (Match::No, Match::Yes) => Decision::Allows,
         (Match::Maybe, _) | (_, Match::Maybe) => Decision::Unknown,
     }
+}
+
+/// Returns the best match of a policy's statements with this effect.
+fn best_match(policy: &Value, effect: &str, caller: Caller<'_>, action: &str) -> Match {
+    let action = format!("kms:{}", action.to_ascii_lowercase());
+    let statements = one_or_many(&policy["Statement"]);
+    let statements = statements.filter(|statement| statement["Effect"] == effect);
+    let matches = statements.map(|statement| match_statement(statement, caller, &action));
+    matches.max().unwrap_or(Match::No)
 }
 
 fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match {

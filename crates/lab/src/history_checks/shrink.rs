@@ -106,7 +106,9 @@ impl Shrinker<'_> {
         let mut chunk_size = subset.len();
         while chunk_size > 0 {
             let mut chunk_start = 0;
-            while chunk_start < subset.len() {
+            while chunk_start < subset.len() && self.steps_left > 0 {
+                // Preparing a search takes time too.
+                self.steps_left = self.steps_left.saturating_sub(self.truncated.len() as u64);
                 let chunk = chunk_start..(chunk_start + chunk_size).min(subset.len());
                 let is_removed = |nth: usize, entry: &SearchEntry| {
                     chunk.contains(&nth)

@@ -69,7 +69,10 @@ const ROUNDS: &[&str] = &[
     "grant = CreateGrant KeyId=$key GRANT_TERMS",
     "RevokeGrant KeyId=$key GrantId=$grant",
     "grant = CreateGrant KeyId=$key Name=named GRANT_TERMS",
-    "RetireGrant GrantToken=$grant",
+    "CreateGrant KeyId=$key Name=named GRANT_TERMS; RetireGrant GrantToken=$grant",
+    "grant = CreateGrant KeyId=$key GranteePrincipal=arn:aws:iam::111122223333:role/a Operations=Encrypt",
+    "CreateGrant KeyId=$key GranteePrincipal=arn:aws:iam::111122223333:role/b Operations=Encrypt; \
+     RevokeGrant KeyId=$key GrantId=$grant",
     r#"PutKeyPolicy KeyId=$key Policy={"Statement": [{"Effect": "Allow", "Principal": {"AWS": ["OWNER", "GUEST"]}, "Action": "kms:*", "Resource": "*"}]}"#,
     r#"PutKeyPolicy KeyId=$key Policy={"Statement": [{"Effect": "Allow", "Principal": {"AWS": "OWNER"}, "Action": "kms:*", "Resource": "*"}]}"#,
     "RotateKeyOnDemand KeyId=$key",
@@ -123,6 +126,7 @@ fn reads(operation: Operation) -> &'static [&'static str] {
             "KeyId=$stored Plaintext=hello",
             "KeyId=$imported Plaintext=hello",
             "as=111122223333 KeyId=$key.Arn Plaintext=hello",
+            "as=arn:aws:iam::111122223333:role/a KeyId=$key.Arn Plaintext=hello",
         ],
         Decrypt => &[
             "CiphertextBlob=$blob",

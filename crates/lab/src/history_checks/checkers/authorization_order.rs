@@ -16,11 +16,11 @@ use serde_json::Value;
 use super::linearizability::{check_objects, real_time_entry};
 use crate::experiment::{Call, CheckResult, Outcome};
 use crate::formatting::count;
-use crate::history_checks::key_policy::{self, Caller, Decision};
+use crate::history_checks::key_policy::{self, Caller, Decision, Match};
 use crate::history_checks::model::call_fields::{
-    account_of_name, array_field, is_dry_run, string_field,
+    account_of_name, is_dry_run, is_partial_dry_run, string_field,
 };
-use crate::history_checks::model::grants::is_denial;
+use crate::history_checks::model::grants::{action_on_key, is_denial};
 use crate::history_checks::model::{ObjectId, Property, is_weak};
 use crate::history_checks::{History, ResultBuilder};
 
@@ -33,12 +33,11 @@ struct PolicyWrite<'e> {
     policy: &'e str,
 }
 
-/// The calls on one grant: the start time and input of each CreateGrant, and the number and end time of each
-/// acknowledged revocation or retirement.
+/// The CreateGrant calls that returned a grant, and the acknowledged calls that revoked or retired it, with their numbers.
 #[derive(Default)]
 struct GrantHistory<'e> {
-    creations: Vec<(u64, &'e Value)>,
-    revocations: Vec<(usize, u64)>,
+    creations: Vec<&'e Call>,
+    revocations: Vec<(usize, &'e Call)>,
 }
 
 /// Everything that the history shows about the policies and grants of one key in one Region.
@@ -52,24 +51,25 @@ struct KeyPermissions<'e> {
     initial_policy: Option<String>,
     policies: Vec<PolicyWrite<'e>>,
     grants: BTreeMap<&'e str, GrantHistory<'e>>,
-    /// The start time and input of each CreateGrant with an unknown outcome. The IDs of these grants are unknown.
-    unidentified_grants: Vec<(u64, &'e Value)>,
+    /// The CreateGrant calls with an unknown outcome. The IDs of these grants are unknown.
+    unidentified_grants: Vec<&'e Call>,
 }
 
-/// What the key policies and grants say about one call.
+/// What the key policies and grants say about one call, ordered from best to worst.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Authorization {
     /// The outcome agrees with a policy that may have been active.
     Valid {
         /// Whether the call came from another account, or another policy of the key would have decided differently.
         was_at_stake: bool,
     },
+    Unchecked,
     /// The call was allowed or denied by a policy or grant that had already been replaced or revoked.
     Stale {
         message: String,
         /// The numbers of the calls that replaced the policy or revoked the grant.
         changes: Vec<usize>,
     },
-    Unchecked,
 }
 
 /// Checks `authorization-order`.
@@ -109,64 +109,74 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
     let mut authorizations = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
         let was_allowed = call.outcome.response().is_some()
-            || call.outcome.error() == Some("DryRunOperationException");
+            || call.outcome.error() == Some("DryRunOperationException")
+                && !is_partial_dry_run(call);
         if !was_allowed && !is_denial(call) {
             continue;
         }
-        let id = history.index.key_of(call);
-        let key = (id.clone()).and_then(|id| keys.get(&(call.region.as_str(), id)));
-        // Key policies are not enforced before `policies_from_us`.
-        let key = key.filter(|_| call.start_us >= history.policies_from_us);
-        let (Some(id), Some(key), Some(action)) = (id, key, action_on_key(call)) else {
-            authorizations.extend((!was_allowed).then_some((number, Authorization::Unchecked)));
-            continue;
-        };
-        // An older key whose permissions no call changes has no stale ones.
-        if key.initial_policy.is_none() && key.policies.is_empty() && key.grants.is_empty() {
-            continue;
-        }
         let caller = Caller::of(history, call);
-        let mut decide = |policy| {
-            let decision = decisions.entry((policy, caller, action));
-            *decision.or_insert_with(|| key_policy::decide(policy, caller, action))
+        let judge = |(id, action): (String, &'static str)| {
+            let key = keys.get(&(call.region.as_str(), id.clone()))?;
+            // An older key whose permissions no call changes has no stale ones.
+            if key.initial_policy.is_none() && key.policies.is_empty() && key.grants.is_empty() {
+                return Some(Authorization::Valid {
+                    was_at_stake: false,
+                });
+            }
+            let mut decide = |policy| {
+                let decision = decisions.entry((policy, caller, action));
+                *decision.or_insert_with(|| key_policy::decide(policy, caller, action))
+            };
+            let policies = key.possibly_active_policies(call).into_iter();
+            let policies = policies.map(|(policy, write)| ActivePolicy {
+                decision: policy.map_or(Decision::Unknown, &mut decide),
+                may_deny: !was_allowed
+                    && policy.is_none_or(|policy| key_policy::may_deny(policy, caller, action)),
+                write,
+            });
+            let request = Request {
+                number,
+                call,
+                caller,
+                action,
+                is_foreign: caller.account != account_of_name(&id),
+                has_one_key: history.index.is_only_key(call, &id),
+                policies: policies.collect(),
+            };
+            Some(if was_allowed {
+                request.judge_success(key)
+            } else {
+                request.judge_denial(key)
+            })
         };
-        let policies = key.possibly_active_policies(call).into_iter();
-        let policies = policies.map(|(policy, write)| ActivePolicy {
-            decision: policy.map_or(Decision::Unknown, &mut decide),
-            may_have_deny: !was_allowed && policy.is_none_or(key_policy::may_have_deny),
-            write,
-        });
-        let request = Request {
-            number,
-            call,
-            caller,
-            action,
-            is_foreign: caller.account != account_of_name(&id),
-            policies: policies.collect(),
-        };
-        let authorization = if was_allowed {
-            request.judge_success(key)
-        } else {
-            request.judge_denial(key)
-        };
-        authorizations.insert(number, authorization);
+        let source = history
+            .index
+            .source_key(call)
+            .filter(|_| call.is(Operation::ReEncrypt));
+        let uses = [
+            history.index.key_of(call).zip(action_on_key(call)),
+            source.zip(Some("ReEncryptFrom")),
+        ];
+        // Key policies are not enforced before `policies_from_us`.
+        let uses = uses
+            .into_iter()
+            .flatten()
+            .filter(|_| call.start_us >= history.policies_from_us);
+        let worst = uses.filter_map(judge).max();
+        let unjudged = (!was_allowed).then_some(Authorization::Unchecked);
+        authorizations.extend(
+            worst
+                .or(unjudged)
+                .map(|authorization| (number, authorization)),
+        );
     }
     authorizations
-}
-
-/// Returns the action that the policy of a call's key must allow, or `None` if that policy does not decide the call.
-fn action_on_key(call: &Call) -> Option<&'static str> {
-    match call.kms_operation()? {
-        Operation::CreateKey | Operation::ListAliases | Operation::RetireGrant => None,
-        Operation::ReEncrypt => Some("ReEncryptTo"),
-        operation => Some(operation.name()),
-    }
 }
 
 /// A policy that may have been active during a call.
 struct ActivePolicy {
     decision: Decision,
-    may_have_deny: bool,
+    may_deny: bool,
     /// The number of the call that set the policy, or `None` for the key's initial policy.
     write: Option<usize>,
 }
@@ -178,6 +188,8 @@ struct Request<'c> {
     caller: Caller<'c>,
     action: &'static str,
     is_foreign: bool,
+    /// Whether no other key's policy can have denied the call.
+    has_one_key: bool,
     policies: Vec<ActivePolicy>,
 }
 
@@ -190,6 +202,10 @@ impl Request<'_> {
     fn any_policy(&self, decision: Decision) -> bool {
         let mut policies = self.policies.iter();
         policies.any(|policy| policy.decision == decision)
+    }
+
+    fn match_grant(&self, creation: &Call) -> Match {
+        key_policy::match_grant(&creation.input, self.caller, self.action, self.call)
     }
 
     fn policy_writes(&self) -> Vec<usize> {
@@ -207,14 +223,22 @@ impl Request<'_> {
         }
         // An explicit denial overrides any grant.
         if self.any_policy(Decision::DoesNotAllow) {
-            if key.may_be_granted(self) {
-                return Authorization::Valid { was_at_stake: true };
-            } else if key.created_us.is_none() {
-                return Authorization::Unchecked;
+            match key.best_grant(self) {
+                Match::Yes => return Authorization::Valid { was_at_stake: true },
+                Match::No if key.created_us.is_some() => {}
+                Match::No | Match::Maybe => return Authorization::Unchecked,
             }
         }
-        let mut changes = self.policy_writes();
-        changes.extend(key.last_revocation_before(self.call));
+        // If no policy ever allowed the call, the revocation alone is the cause.
+        let revocation = key.last_revocation(self);
+        let is_policy_a_cause =
+            revocation.is_none() || self.any_policy(Decision::Denies) || key.may_have_allowed(self);
+        let mut changes = if is_policy_a_cause {
+            self.policy_writes()
+        } else {
+            Vec::new()
+        };
+        changes.extend(revocation);
         let account = || format!("account {}", self.caller.account);
         let message = format!(
             "call #{} {} succeeded after its permission was revoked: no policy or grant still allowed it for {}",
@@ -242,11 +266,6 @@ impl Request<'_> {
         }
     }
 
-    /// Returns whether the policy of the call's key is the only key policy that can have denied it.
-    fn has_one_key(&self) -> bool {
-        !self.call.is(Operation::UpdatePrimaryRegion) && !self.call.is(Operation::ReEncrypt)
-    }
-
     fn error_message(&self) -> &str {
         match &self.call.outcome {
             Outcome::Refused { message, .. } => message,
@@ -257,8 +276,8 @@ impl Request<'_> {
     /// Returns whether the error names an explicit denial that no possibly active policy has.
     fn blames_missing_deny(&self) -> bool {
         (self.error_message()).contains("explicit deny in a resource-based policy")
-            && self.has_one_key()
-            && self.policies.iter().all(|policy| !policy.may_have_deny)
+            && self.has_one_key
+            && self.policies.iter().all(|policy| !policy.may_deny)
     }
 
     /// Returns whether the key existed and its policy allowed the call throughout, although the error says otherwise.
@@ -271,7 +290,7 @@ impl Request<'_> {
         self.all_policies(&[Decision::Allows])
             && self.error_message().contains("resource-based polic")
             && self.caller.arn().is_some()
-            && self.has_one_key()
+            && self.has_one_key
             && is_possible
             && existed
     }
@@ -303,39 +322,56 @@ impl<'e> KeyPermissions<'e> {
                     Some(grant) => &mut self.grants.entry(grant).or_default().creations,
                     None => &mut self.unidentified_grants,
                 };
-                creations.push((call.start_us, &call.input));
+                creations.push(call);
             }
             _ => {}
         }
     }
 
-    /// Returns the number of the last revocation or retirement of a grant that ended before `call` started.
-    fn last_revocation_before(&self, call: &Call) -> Option<usize> {
-        let revocations = self.grants.values().flat_map(|grant| &grant.revocations);
-        let earlier = revocations.filter(|(_, end_us)| *end_us < call.start_us);
-        let (number, _) = earlier.max_by_key(|(_, end_us)| *end_us)?;
-        Some(*number)
+    /// Returns whether any of the key's policies, active or not, may allow a request.
+    fn may_have_allowed(&self, request: &Request<'_>) -> bool {
+        let written = self.policies.iter().map(|write| Some(write.policy));
+        written
+            .chain([self.initial_policy.as_deref()])
+            .any(|policy| {
+                let decision =
+                    policy.map(|policy| key_policy::decide(policy, request.caller, request.action));
+                decision != Some(Decision::DoesNotAllow)
+            })
     }
 
-    /// Returns whether a grant that the history created may have allowed a call.
-    fn may_be_granted(&self, request: &Request<'_>) -> bool {
-        let (call, account) = (request.call, request.caller.account);
-        let allows = |(start_us, input): &(u64, &Value)| {
-            let mut operations = array_field(input, "Operations").iter();
-            let grantee = string_field(input, "GranteePrincipal").unwrap_or(account);
-            Some(*start_us) <= call.end_us
-                && operations.any(|operation| operation == request.action)
-                && (grantee.contains(account) || grantee.contains('*'))
-        };
-        let may_exist = |grant: &GrantHistory<'_>| {
-            // A named grant can be created again after its revocation.
-            let is_recreated = grant.creations.len() > 1;
-            let mut revocations = grant.revocations.iter();
-            is_recreated || revocations.all(|(_, end_us)| *end_us >= call.start_us)
-        };
-        let mut grants = self.grants.values().filter(|grant| may_exist(grant));
-        self.unidentified_grants.iter().any(allows)
-            || grants.any(|grant| grant.creations.iter().any(allows))
+    /// Returns the number of the last call before a request that removed a grant which may allow it.
+    fn last_revocation(&self, request: &Request<'_>) -> Option<usize> {
+        let may_allow = |creation: &&Call| request.match_grant(creation) != Match::No;
+        let grants = self.grants.values();
+        let revocations = grants
+            .filter(|grant| grant.creations.iter().any(may_allow))
+            .flat_map(|grant| &grant.revocations);
+        let earlier = revocations.filter(|(_, call)| call.end_us < Some(request.call.start_us));
+        earlier
+            .max_by_key(|(_, call)| call.end_us)
+            .map(|(number, _)| *number)
+    }
+
+    /// Returns the best match of the grants that the history created, and that may have existed during a request.
+    fn best_grant(&self, request: &Request<'_>) -> Match {
+        let surviving = self.grants.values().flat_map(|grant| {
+            grant.creations.iter().filter(|creation| {
+                // A named grant can be created again after its revocation.
+                let undoes = |(_, revocation): &(usize, &Call)| {
+                    revocation.end_us < Some(request.call.start_us)
+                        && (grant.creations.len() == 1
+                            || creation.end_us < Some(revocation.start_us))
+                };
+                !grant.revocations.iter().any(undoes)
+            })
+        });
+        let creations = surviving.chain(&self.unidentified_grants);
+        let begun = creations.filter(|creation| Some(creation.start_us) <= request.call.end_us);
+        begun
+            .map(|creation| request.match_grant(creation))
+            .max()
+            .unwrap_or(Match::No)
     }
 
     /// Returns the policies that may have been active during a call, each with the number of the call that set it. A
@@ -367,11 +403,11 @@ fn collect_permissions<'e>(
             continue;
         }
         if let Some((id, grant)) = history.index.removed_grant(call)
-            && let Some(end_us) = call.end_us.filter(|_| call.outcome.is_definite())
+            && call.outcome.is_definite()
         {
             let key = keys.entry((&call.region, id)).or_default();
             let grant = key.grants.entry(grant).or_default();
-            grant.revocations.push((number, end_us));
+            grant.revocations.push((number, call));
         }
         if let Some(id) = history.index.key_of(call) {
             let replica_region = string_field(&call.input, "ReplicaRegion");

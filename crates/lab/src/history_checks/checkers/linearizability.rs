@@ -19,6 +19,9 @@ const STEPS_PER_OPERATION_MIN: u64 = 20;
 /// The maximum number of steps of one checker for the calls after windows that it could not decide.
 const SUFFIX_STEPS_MAX: u64 = 10_000_000;
 
+/// The number of operations above which a violation is first located in a suffix, which is quicker to shrink.
+const SHRUNK_WHOLE_MAX: usize = 300;
+
 /// Returns a search entry for an operation that must take effect between the start and the end of its call.
 pub(crate) fn real_time_entry(op: &ObjectOp, calls: &[Call]) -> SearchEntry {
     let call = &calls[op.call];
@@ -110,16 +113,17 @@ pub(crate) fn check_objects(
         let (spec, entries) = (&object_history.spec, entries(object, &object_history.ops));
         builder.checked(entries.len());
         let steps_min = STEPS_PER_OPERATION_MIN * entries.len() as u64;
-        let counterexample = match builder.search_at_least(steps_min, spec, &entries, object) {
-            (SearchResult::OrderFound, _) => continue,
-            (SearchResult::NoOrder, _) => minimal_counterexample(spec, &entries),
-            (SearchResult::GaveUp, stuck_us) => {
-                let spec = spec.with_unknown_start();
-                match windows::invalid_suffix(&spec, &entries, stuck_us, &mut suffix_steps) {
-                    Some(suffix) => minimal_counterexample(&spec, &suffix),
-                    None => continue,
-                }
-            }
+        let (result, stuck_us) = builder.search_at_least(steps_min, spec, &entries, object);
+        if result == SearchResult::OrderFound {
+            continue;
+        }
+        let restarted = spec.with_unknown_start();
+        let suffix = (result == SearchResult::GaveUp || entries.len() > SHRUNK_WHOLE_MAX)
+            .then(|| windows::invalid_suffix(&restarted, &entries, stuck_us, &mut suffix_steps));
+        let counterexample = match suffix.flatten() {
+            Some(suffix) => minimal_counterexample(&restarted, &suffix),
+            None if result == SearchResult::NoOrder => minimal_counterexample(spec, &entries),
+            None => continue,
         };
         let message = describe_violation(object, &counterexample.entries, history);
         let calls = call_numbers(&counterexample.entries);

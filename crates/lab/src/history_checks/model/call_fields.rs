@@ -115,6 +115,12 @@ pub(in crate::history_checks) fn is_dry_run(call: &Call) -> bool {
     call.input["DryRun"] == true && call.outcome.response().is_none()
 }
 
+/// Returns whether a call is a successful dry run that ignored its ciphertext, and with it the state of its keys.
+pub(in crate::history_checks) fn is_partial_dry_run(call: &Call) -> bool {
+    call.outcome.error() == Some("DryRunOperationException")
+        && !array_field(&call.input, "DryRunModifiers").is_empty()
+}
+
 /// Returns a date of the API in milliseconds.
 pub(in crate::history_checks) fn time_ms(date: &Value) -> Option<u64> {
     Some((date.as_f64()? * 1000.0).round() as u64)

@@ -1,11 +1,12 @@
 //! The model of grants. Each grant is a state machine that tells whether it exists.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use keyrum_types::Operation;
 use serde_json::Value;
 
-use super::super::key_policy::{self, Caller};
+use super::super::key_policy::{self, Caller, Match};
 use super::super::spec::{Effect, Spec};
 use super::call_fields::{array_field, is_complete_list, string_field};
 use super::history_index::Key;
@@ -116,33 +117,41 @@ impl Translator<'_> {
         {
             self.read_grant(key, id, false);
         }
-        let experiment = self.index.experiment;
-        // Creating and retiring a grant depend on more than a grant's list of operations.
-        let is_candidate = is_denial(call)
-            && !call.is(Operation::CreateGrant)
-            && !call.is(Operation::RetireGrant)
-            && call.start_us >= experiment.policies_from_us
-            && !key.regional.grants.is_empty();
-        if !is_candidate || may_have_deny_statement(key) {
-            return;
+        if is_denial(call) && call.start_us >= self.index.experiment.policies_from_us {
+            self.read_denial(key);
         }
-        let Some(caller) = Caller::of(experiment, call).arn() else {
+    }
+
+    fn read_denial(&mut self, key: Key<'_>) {
+        let (call, index) = (self.call, self.index);
+        let caller = Caller::of(index.experiment, call);
+        let Some(action) = action_on_key(call) else {
             return;
         };
+        let is_decisive = LazyCell::new(|| {
+            index.is_only_key(call, key.id) && !may_be_denied(key, caller, action)
+        });
         for (id, terms) in &key.regional.grants {
-            let mut operations = array_field(terms, "Operations").iter();
-            let allows = terms["GranteePrincipal"] == caller
-                && terms["Constraints"].is_null()
-                && operations.any(|operation| *operation == call.operation);
-            if allows {
-                self.read_grant(key, id, false);
+            match key_policy::match_grant(terms, caller, action, call) {
+                Match::No => {}
+                Match::Yes if *is_decisive => self.read_grant(key, id, false),
+                Match::Yes | Match::Maybe => self.skip("authorization"),
             }
         }
     }
 }
 
-/// Returns whether a key may at any time have had a policy with a `Deny` statement, which overrides a grant.
-fn may_have_deny_statement(key: Key<'_>) -> bool {
+/// Returns the action that the policy or a grant of a call's key must allow, or `None` if they do not decide the call.
+pub(in crate::history_checks) fn action_on_key(call: &Call) -> Option<&'static str> {
+    match call.kms_operation()? {
+        Operation::CreateKey | Operation::ListAliases | Operation::RetireGrant => None,
+        Operation::ReEncrypt => Some("ReEncryptTo"),
+        operation => Some(operation.name()),
+    }
+}
+
+/// Returns whether a key may at any time have had a policy that denies an action, which overrides a grant.
+fn may_be_denied(key: Key<'_>, caller: Caller<'_>, action: &str) -> bool {
     let writes = [
         Operation::CreateKey,
         Operation::ReplicateKey,
@@ -150,5 +159,5 @@ fn may_have_deny_statement(key: Key<'_>) -> bool {
     ];
     let writes = writes.iter().flat_map(|operation| key.calls(*operation));
     let mut policies = writes.filter_map(|call| string_field(&call.input, "Policy"));
-    key.creation().is_none() || policies.any(key_policy::may_have_deny)
+    key.creation().is_none() || policies.any(|policy| key_policy::may_deny(policy, caller, action))
 }

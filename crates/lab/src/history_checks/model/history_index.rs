@@ -183,8 +183,28 @@ impl<'e> HistoryIndex<'e> {
         }
     }
 
+    /// Returns the ID of the source key of ReEncrypt.
+    pub(in crate::history_checks) fn source_key(&self, call: &Call) -> Option<String> {
+        let returned = call
+            .outcome
+            .response()
+            .and_then(|response| key_in(response, "SourceKeyId", call));
+        returned.or_else(|| self.ciphertext_key(call))
+    }
+
+    /// Returns whether `key` is the only key whose policy and grants can have denied a call.
+    pub(in crate::history_checks) fn is_only_key(&self, call: &Call, key: &str) -> bool {
+        match call.kms_operation() {
+            Some(
+                Operation::ReEncrypt | Operation::UpdateAlias | Operation::UpdatePrimaryRegion,
+            ) => false,
+            Some(Operation::Decrypt) => self.ciphertext_key(call).is_some_and(|used| used == key),
+            _ => true,
+        }
+    }
+
     /// Returns the ID of the key that encrypted a request's ciphertext.
-    pub(super) fn ciphertext_key(&self, call: &Call) -> Option<String> {
+    fn ciphertext_key(&self, call: &Call) -> Option<String> {
         let blob = string_field(&call.input, "CiphertextBlob")?;
         self.ciphertext_keys.get(blob).cloned()
     }

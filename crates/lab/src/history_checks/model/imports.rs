@@ -127,6 +127,18 @@ impl Translator<'_> {
         }
     }
 
+    /// Adds that a key in the state `PendingImport` lacked its material. The key's state alone cannot show that this
+    /// is stale, if an earlier import may expire.
+    pub(super) fn read_missing_material(&mut self, key: Key<'_>) {
+        match versions(key).first() {
+            _ if !may_lose_material(key) => {}
+            Some(id) if has_one_version(key) => {
+                self.read(key.object(Property::Import((*id).to_owned())), None)
+            }
+            _ => self.skip("PendingImport"),
+        }
+    }
+
     /// Adds the read of the expiry in DescribeKey, which reports the earliest of all versions, and none while the key
     /// lacks a version.
     pub(super) fn read_expiry(&mut self, key: Key<'_>) {
@@ -139,7 +151,7 @@ impl Translator<'_> {
             _ if is_imported => return self.skip("ValidTo"),
             _ => return,
         };
-        // ListKeyRotations still reports expired material as imported.
+        // A response without an expiry may be due to an import that the history does not show.
         if is_imported || !may_lose_material(key) {
             let expiry = is_imported.then(|| expiry(metadata));
             self.read(
@@ -159,7 +171,12 @@ impl Translator<'_> {
             match listed.iter().find(|entry| entry["KeyMaterialId"] == *id) {
                 Some(entry) => {
                     let expiry = (entry["ImportState"] == "IMPORTED").then(|| expiry(entry));
-                    self.read(import, expiry.as_deref());
+                    // Expired material is still listed as imported, even after a request to delete it.
+                    if may_expire(key, entry) {
+                        self.skip("ValidTo");
+                    } else {
+                        self.read(import, expiry.as_deref());
+                    }
                     let description = Property::VersionDescription((*id).to_owned());
                     let value = string_field(entry, "KeyMaterialDescription");
                     self.read(key.object(description), value);

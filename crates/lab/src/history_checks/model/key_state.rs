@@ -11,7 +11,7 @@ use keyrum_types::Operation::{self, *};
 use serde_json::Value;
 
 use super::super::spec::{Effect, Spec};
-use super::call_fields::{Scope, alias_in, arn_in, key_in, parse_identifier};
+use super::call_fields::{Scope, alias_in, arn_in, parse_identifier};
 use super::history_index::Key;
 use super::translator::Translator;
 use super::{ObjectId, Property, imports};
@@ -106,6 +106,7 @@ impl Translator<'_> {
         match self.response["KeyMetadata"]["KeyState"].as_str() {
             Some("Enabled" | "Disabled") => self.read_store_of_key(key, true),
             Some("Unavailable") => self.read_store_of_key(key, false),
+            Some("PendingImport") if operation == DescribeKey => self.read_missing_material(key),
             _ if operation.is_cryptographic() => self.read_store_of_key(key, true),
             _ => {}
         }
@@ -194,10 +195,7 @@ impl Translator<'_> {
     /// Adds that the source key of ReEncrypt was usable.
     pub(super) fn read_source_key(&mut self) {
         let (call, index) = (self.call, self.index);
-        let source = key_in(self.response, "SourceKeyId", call)
-            .or_else(|| key_in(&call.input, "SourceKeyId", call))
-            .or_else(|| index.ciphertext_key(call));
-        let Some(source) = source else {
+        let Some(source) = index.source_key(call) else {
             return self.skip("SourceKeyId");
         };
         self.add_key_state(ReEncrypt, index.key(&call.region, &source));
@@ -217,10 +215,11 @@ impl Translator<'_> {
         match states {
             UNAVAILABLE => self.read_store_of_key(key, false),
             DISABLED => self.read_store_of_key(key, true),
+            PENDING_IMPORT => self.read_missing_material(key),
             _ => {}
         }
         // The error of a decryption may be about the ciphertext's key instead of the alias's.
-        if self.call.input["CiphertextBlob"].is_null() {
+        if !self.call.is(Decrypt) && !self.call.is(ReEncrypt) {
             self.read_alias_of_request(key);
         }
     }

@@ -194,6 +194,11 @@ impl Translator<'_> {
     }
 
     fn read_current_version(&mut self, key: Key<'_>, current: &str) {
+        let rotations = key.calls(RotateKeyOnDemand).iter();
+        let earlier = rotations.filter(|rotation| rotation.start_us < self.call.start_us);
+        if earlier.count() >= key.facts.versions.len() {
+            self.skip("the material after a rotation whose version no response names");
+        }
         self.read_versions(key, |id| {
             Some(if id == current {
                 CURRENT

@@ -5,7 +5,7 @@ use keyrum_types::Operation::{self, *};
 use serde_json::Value;
 
 use super::super::spec::{Effect, ObjectState, Precondition};
-use super::call_fields::{alias_in, is_dry_run};
+use super::call_fields::{alias_in, is_dry_run, is_partial_dry_run};
 use super::history_index::{HistoryIndex, Key};
 use super::{Object, ObjectHistory, ObjectId, ObjectModel, ObjectOp, Property, is_weak};
 use crate::experiment::{Call, Outcome};
@@ -63,6 +63,9 @@ impl<'t> Translator<'t> {
             has_touched_object: false,
         };
         match (&call.outcome, call.kms_operation()) {
+            (Outcome::Refused { .. }, _) if is_partial_dry_run(call) => {
+                translator.skip("DryRunModifiers")
+            }
             (Outcome::Refused { error, .. }, Some(operation))
                 if ERRORS_AFTER_ALL_CHECKS.contains(&error.as_str()) =>
             {

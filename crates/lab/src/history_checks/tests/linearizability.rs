@@ -495,3 +495,21 @@ fn a_revoked_grant_can_be_created_again() {
         assert_holds(checker, calls.clone());
     }
 }
+
+/// Catches an earlier import's expiry that excuses a stale `PendingImport` after an import without an expiry.
+#[test]
+fn material_without_an_expiry_never_expires() {
+    let import = |span, input: Value| succeeded(span, "ImportKeyMaterial", input, json!({}));
+    let mut calls = vec![
+        create_key((1, 2), KEY),
+        import((3, 4), json!({ "KeyId": KEY, "ValidTo": 2_000 })),
+        describe_key((5, 6), KEY, "PendingImport"),
+        import((7, 8), json!({ "KeyId": KEY })),
+    ];
+    assert_holds("linearizable", calls.clone());
+    calls.push(describe_key((9, 10), KEY, "PendingImport"));
+    assert_eq!(
+        run_checker("linearizable", calls).verdict,
+        CheckVerdict::False
+    );
+}
