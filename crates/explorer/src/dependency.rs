@@ -51,6 +51,88 @@ pub(crate) fn needs_primary(operation: &str) -> bool {
     )
 }
 
+/// What a write changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Alias,
+    Existence,
+    State,
+    Grants,
+    Description,
+    Family,
+    Tags,
+    Policy,
+    RotationStatus,
+    /// A change that completes in the background, so that a caller cannot expect to see it at once.
+    Background,
+}
+
+/// Returns `None` for a read.
+fn change(operation: Operation) -> Option<Change> {
+    Some(match operation {
+        CreateAlias | UpdateAlias | DeleteAlias => Change::Alias,
+        CreateKey => Change::Existence,
+        CancelKeyDeletion
+        | DeleteImportedKeyMaterial
+        | DisableKey
+        | EnableKey
+        | ImportKeyMaterial
+        | ScheduleKeyDeletion => Change::State,
+        CreateGrant | RetireGrant | RevokeGrant => Change::Grants,
+        UpdateKeyDescription => Change::Description,
+        ReplicateKey | UpdatePrimaryRegion => Change::Family,
+        TagResource | UntagResource => Change::Tags,
+        PutKeyPolicy => Change::Policy,
+        EnableKeyRotation | DisableKeyRotation => Change::RotationStatus,
+        ConnectCustomKeyStore
+        | CreateCustomKeyStore
+        | DeleteCustomKeyStore
+        | DisconnectCustomKeyStore
+        | RotateKeyOnDemand
+        | UpdateCustomKeyStore => Change::Background,
+        Decapsulate
+        | Decrypt
+        | DeriveSharedSecret
+        | DescribeCustomKeyStores
+        | DescribeKey
+        | Encapsulate
+        | Encrypt
+        | GenerateDataKey
+        | GenerateDataKeyPair
+        | GenerateDataKeyPairWithoutPlaintext
+        | GenerateDataKeyWithoutPlaintext
+        | GenerateMac
+        | GenerateRandom
+        | GetKeyLastUsage
+        | GetKeyPolicy
+        | GetKeyRotationStatus
+        | GetParametersForImport
+        | GetPublicKey
+        | ListAliases
+        | ListGrants
+        | ListKeyPolicies
+        | ListKeyRotations
+        | ListKeys
+        | ListResourceTags
+        | ListRetirableGrants
+        | ReEncrypt
+        | Sign
+        | Verify
+        | VerifyMac => return None,
+    })
+}
+
+/// Returns whether an operation is a write whose failure a program must not ignore. Setting a label is optional, but
+/// removing a tag may take away a permission.
+pub(crate) fn is_essential_write(operation: &str) -> bool {
+    let operation = Operation::from_name(operation);
+    match operation.and_then(change) {
+        None | Some(Change::Description) => false,
+        Some(Change::Tags) => operation == Some(UntagResource),
+        Some(_) => true,
+    }
+}
+
 impl CallSummary {
     /// Returns whether this call's result depends on an earlier write.
     pub(crate) fn depends_on(&self, write: &Self) -> bool {
@@ -62,7 +144,10 @@ impl CallSummary {
         if self.region != write.region || self.has_grant_token {
             return false;
         }
-        if matches!(written, CreateAlias | UpdateAlias | DeleteAlias) {
+        let Some(change) = change(written) else {
+            return false;
+        };
+        if change == Change::Alias {
             return operation == ListAliases || self.alias.is_some() && self.alias == write.alias;
         }
         if operation == ListKeys {
@@ -71,35 +156,20 @@ impl CallSummary {
         if self.key.is_none() || self.key != write.key {
             return false;
         }
-        let changes_state = matches!(
-            written,
-            CancelKeyDeletion
-                | DeleteImportedKeyMaterial
-                | DisableKey
-                | EnableKey
-                | ImportKeyMaterial
-                | ScheduleKeyDeletion
-        );
-        let changes_grants = matches!(written, CreateGrant | RetireGrant | RevokeGrant);
         match operation {
             // A stale read of CreateKey does not affect decryption: a new ciphertext can always be decrypted.
             _ if written == CreateKey => !matches!(operation, Decrypt | ReEncrypt),
             RevokeGrant | RetireGrant => written == CreateGrant,
             CancelKeyDeletion => written == ScheduleKeyDeletion,
-            DescribeKey => {
-                changes_state
-                    || matches!(
-                        written,
-                        UpdateKeyDescription | ReplicateKey | UpdatePrimaryRegion
-                    )
-            }
-            ListResourceTags => matches!(written, TagResource | UntagResource),
-            GetKeyPolicy => written == PutKeyPolicy,
-            ListGrants => changes_grants,
-            GetKeyRotationStatus => matches!(written, EnableKeyRotation | DisableKeyRotation),
+            DescribeKey => matches!(change, Change::State | Change::Description | Change::Family),
+            ListResourceTags => change == Change::Tags,
+            GetKeyPolicy => change == Change::Policy,
+            ListGrants => change == Change::Grants,
+            GetKeyRotationStatus => change == Change::RotationStatus,
             _ if operation.is_cryptographic() => {
-                let changes_permissions = changes_grants || written == PutKeyPolicy;
-                changes_state || changes_permissions && self.access_key != write.access_key
+                let changes_permissions = matches!(change, Change::Grants | Change::Policy);
+                change == Change::State
+                    || changes_permissions && self.access_key != write.access_key
             }
             _ => false,
         }

@@ -13,7 +13,7 @@ use keyrum_lab::experiment::is_write;
 
 use crate::ExploreOptions;
 use crate::cause::Cause;
-use crate::dependency::is_cryptographic;
+use crate::dependency::{is_cryptographic, is_essential_write};
 use crate::exploration::Verdict;
 use crate::fault::Fault;
 use crate::identity::{CallShape, ObservedCall};
@@ -210,12 +210,7 @@ impl VerdictRules<'_> {
                 false
             }
             "GenerateRandom" => false,
-            operation
-                if is_write(operation)
-                    && !matches!(operation, "TagResource" | "UpdateKeyDescription") =>
-            {
-                true
-            }
+            operation if is_essential_write(operation) => true,
             // A lookup or a label is optional if the command reports the failure, or does its work without it.
             _ => {
                 let mut later = calls[faulted..].iter();

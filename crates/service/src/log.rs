@@ -1,5 +1,7 @@
 //! Reads the Region's state and proposes commands, for callers and for the Region itself.
 
+mod feature_gate;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,6 +124,9 @@ impl LogClient {
     ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
         if ctx.dry_run {
             return Err(self.dry_run_on_latest(ctx, &command).await);
+        }
+        if let Some(feature) = feature_gate::required_by(&command) {
+            Box::pin(self.require_feature(feature)).await?;
         }
         if self.enforcement == Enforcement::AllAccounts {
             Box::pin(self.require_feature(Feature::Enforcement)).await?;

@@ -261,9 +261,14 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
                 .to_owned(),
         ),
         Refusal::RegionRemoved { region } => unsupported(format!("The Region {region} has been removed from this cluster.")),
+        // The level rises when a rolling upgrade ends, so a retry can succeed.
+        Refusal::FeatureLevelTooLow { needed } => ApiError::server(
+            "KMSInternalException",
+            format!("The request needs feature level {needed}, which the Region reaches once all of its nodes are \
+                upgraded. Nothing was changed."),
+        ),
         // Only operators' commands get these refusals, and those commands are not part of the KMS API.
-        refusal @ (Refusal::FeatureLevelTooLow { .. }
-        | Refusal::NotHomeRegion { .. }
+        refusal @ (Refusal::NotHomeRegion { .. }
         | Refusal::NotReconciled { .. }
         | Refusal::IdentityChanged { .. }
         | Refusal::NoSuchIdentity { .. }
