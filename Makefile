@@ -24,7 +24,8 @@ REGIONS ?= 3
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
 .PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
-.PHONY: long-lane-processes long-lane-background long-faults long-procedures long-clients long-releases long-simulations long-packages
+.PHONY: long-lane-processes long-lane-packages long-lane-simulations
+.PHONY: long-parity long-faults long-procedures long-clients long-releases long-simulations long-packages
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -43,22 +44,27 @@ test: tools
 test-all: tools
 	CARGO=$(CARGO) xtask/run.sh all
 
-# Runs the checks that are too slow for CI. The parity test needs an idle machine. The other tests on real processes
-# mostly wait, so the simulations and builds run beside them at a low priority.
+# Runs the checks that are too slow for CI. The tests on real processes mostly wait, so
+# the simulations and builds run beside them at a low priority.
 test-long: tools
 	$(CARGO) build --workspace
 	$(CARGO) test --workspace --no-run --test e2e --test procedures --test sim
 	$(call PIP,boto3) boto3 cryptography
-	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
-	$(MAKE) --jobs 2 --keep-going long-lane-processes long-lane-background
+	$(MAKE) --jobs 3 --keep-going long-lane-processes long-lane-packages long-lane-simulations
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
 
 long-lane-processes:
-	$(LANE) --keep-going long-faults long-procedures long-clients long-releases test-forward KEYRUM=$(TARGET)/debug/keyrum
-long-lane-background:
-	nice -n 19 $(LANE) --keep-going long-packages long-simulations SEEDS=$(SEEDS)
+	$(LANE) --keep-going long-parity long-faults long-procedures long-clients long-releases test-forward KEYRUM=$(TARGET)/debug/keyrum
+long-lane-packages:
+	nice -n 19 $(LANE) long-packages
+long-lane-simulations:
+	nice -n 19 $(LANE) long-simulations SEEDS=$(SEEDS)
+
+# Compares each fault in a simulation and on real processes.
+long-parity:
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
 
 # Long fault injection, operator procedures, shuffled test controls, and every release's data 400 days later.
 long-faults:

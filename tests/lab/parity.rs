@@ -66,7 +66,7 @@ fn simulate(text: &str, seed: u64) -> Experiment {
 /// Catches a simulated fault that affects clients differently than the real fault does. Prints the comparison that
 /// `docs/guides/lab.md` summarizes.
 #[test]
-#[ignore = "about eight minutes, on an idle machine: part of make test-long"]
+#[ignore = "about ten minutes: part of make test-long"]
 fn a_simulation_predicts_real_processes() {
     let modes = [
         ExecutionMode::Simulation,
