@@ -1,6 +1,9 @@
 //! Tests the report's player, which animates the nodes and messages of a run.
 
+use std::collections::BTreeSet;
+
 use keyrum_lab::animation::{Animation, MessageKind, Messages, Role};
+use keyrum_lab::experiment::FaultWindow;
 use keyrum_tests::Browser;
 
 use super::{
@@ -91,5 +94,38 @@ fn a_run_can_be_played() {
         );
         let errors = browser.problems();
         assert!(errors.is_empty(), "{errors:#?}");
+    }
+}
+
+/// Catches a cut link that the player does not draw or name, or whose direction it does not show.
+#[test]
+fn cut_links_are_drawn_with_their_direction() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    browser.set_viewport(1600, DESKTOP_HEIGHT, LIGHT);
+    let mut pictures = BTreeSet::new();
+    for (links, text) in [
+        (&[][..], "cut"),
+        (&[(1, 2)], "us-east-1/1 → us-east-1/2"),
+        (&[(2, 1)], "us-east-1/2 → us-east-1/1"),
+        (&[(1, 2), (2, 1)], "us-east-1/1 ↔ us-east-1/2"),
+    ] {
+        let name = |node: &u64| format!("us-east-1/{node}");
+        let mut experiment = sample::experiment();
+        experiment.faults = vec![FaultWindow {
+            kind: "cut".into(),
+            cut_links: (links.iter())
+                .map(|(from, to)| (name(from), name(to)))
+                .collect(),
+            ..FaultWindow::default()
+        }];
+        browser.open(&write_report(dir.path(), &experiment));
+        browser.evaluate("location.hash = '#t=12.504'");
+        browser.wait_for_paint();
+        assert!(text_of(&mut browser, "#faulty").contains(text));
+        let picture = browser.evaluate("document.getElementById('stage').toDataURL()");
+        assert!(pictures.insert(picture.to_string()), "{links:?}");
     }
 }
