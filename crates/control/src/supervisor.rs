@@ -38,7 +38,7 @@ use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::{NodeName, OperatorConnector};
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_types::Region;
-use tokio::sync::{Notify, RwLock, watch};
+use tokio::sync::{RwLock, watch};
 
 use crate::Failure;
 use crate::admin_client::AdminClient;
@@ -126,7 +126,6 @@ pub struct Supervisor {
     /// The saved copies of a test cluster's data, by handle. They are unrelated to Raft snapshots.
     snapshots: Mutex<BTreeMap<String, Arc<DataSnapshot>>>,
     rewind_cache: RewindCache,
-    stop_requested: Notify,
     is_shutting_down: watch::Sender<bool>,
 }
 
@@ -161,7 +160,6 @@ impl Supervisor {
             lab_socket: Mutex::default(),
             snapshots: Mutex::default(),
             rewind_cache: RewindCache::default(),
-            stop_requested: Notify::new(),
             is_shutting_down: watch::Sender::new(false),
         })
     }

@@ -24,6 +24,7 @@ use keyrum_types::{Region, hex};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Notify;
 
 /// The maximum length of the socket's path, in bytes. The system's limit is 107 on Linux and 103 on macOS.
 const SOCKET_PATH_BYTES_MAX: usize = 100;
@@ -323,16 +324,22 @@ impl ControlSocket {
         &self.path
     }
 
-    /// Serves requests until the future is dropped.
+    /// Serves requests until the handler has accepted a [`Request::Stop`] and its reply is sent. If the server stopped
+    /// any earlier, the process could exit before the reply, and the caller would report a crash.
     pub async fn serve(&self, handler: Arc<dyn RequestHandler>) {
+        let stopped = Arc::new(Notify::new());
         loop {
-            let Ok((stream, _)) = self.listener.accept().await else {
+            let accepted = tokio::select! {
+                accepted = self.listener.accept() => accepted,
+                () = stopped.notified() => return,
+            };
+            let Ok((stream, _)) = accepted else {
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             };
-            let handler = handler.clone();
+            let (handler, stopped) = (handler.clone(), stopped.clone());
             // Errors are ignored, because a caller may disconnect early.
-            keyrum_runtime::spawn(async move { respond(stream, handler).await.ok() });
+            keyrum_runtime::spawn(async move { respond(stream, handler, &stopped).await.ok() });
         }
     }
 }
@@ -354,12 +361,18 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Reads one request from a connection, executes it and writes the reply.
-async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>) -> io::Result<()> {
+/// Reads one request from a connection, executes it and writes the reply. Then notifies `stopped` if the request was an
+/// accepted [`Request::Stop`].
+async fn respond(
+    stream: UnixStream,
+    handler: Arc<dyn RequestHandler>,
+    stopped: &Notify,
+) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let Some(request) = read_line::<Request>(&mut stream).await? else {
         return Ok(());
     };
+    let is_stop = matches!(request, Request::Stop);
     let abandoned = CancelFlag::default();
     let mut work = handler.handle(request, abandoned.clone());
     let reply = tokio::select! {
@@ -371,7 +384,11 @@ async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>) -> io::Re
             work.await
         }
     };
-    write_line(&mut stream, &reply).await
+    let written = write_line(&mut stream, &reply).await;
+    if is_stop && matches!(reply, Reply::Done(_)) {
+        stopped.notify_one();
+    }
+    written
 }
 
 /// Sends a request to the socket at `path`.
@@ -428,4 +445,38 @@ async fn read_line<T: for<'de> Deserialize<'de>>(
         return Ok(None);
     }
     Ok(Some(serde_json::from_str(&line)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use super::*;
+
+    /// Accepts every request.
+    struct Accepting;
+
+    impl RequestHandler for Accepting {
+        fn handle(self: Arc<Self>, _: Request, _: CancelFlag) -> BoxFuture<'static, Reply> {
+            Box::pin(async {
+                tokio::task::yield_now().await;
+                Reply::Done("stopping".to_owned())
+            })
+        }
+    }
+
+    /// Catches a supervisor that exits before it has replied to `keyrum cluster stop`.
+    #[tokio::test]
+    async fn the_reply_to_a_stop_is_sent_before_serving_ends() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = ControlSocket::bind(directory.path(), "test").unwrap();
+        let mut caller = std::os::unix::net::UnixStream::connect(socket.path()).unwrap();
+        let request = serde_json::to_string(&Request::Stop).unwrap();
+        writeln!(caller, "{request}").unwrap();
+        socket.serve(Arc::new(Accepting)).await;
+        caller.set_nonblocking(true).unwrap();
+        let mut reply = [0; 64];
+        let length = caller.read(&mut reply).expect("the reply has arrived");
+        assert!(String::from_utf8_lossy(&reply[..length]).contains("stopping"));
+    }
 }

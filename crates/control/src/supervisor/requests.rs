@@ -54,7 +54,6 @@ impl Supervisor {
             () = serving => Ok(()),
             () = self.restore_lost_files() => Ok(()),
             () = self.resume_periodically() => Ok(()),
-            () = self.stop_requested.notified() => Ok(()),
         }
     }
 
@@ -205,11 +204,11 @@ impl Supervisor {
         Ok(Reply::Done(message))
     }
 
+    /// Checks that the cluster may stop. The control socket stops serving once it has sent the reply.
     async fn handle_stop(&self) -> Result<String, SupervisorError> {
         let override_hint = "press Ctrl-C twice in the terminal that runs the cluster";
         let all_regions = None;
         self.check_keys_saved(all_regions, override_hint).await?;
-        self.stop_requested.notify_one();
         Ok("stopping".to_owned())
     }
 
