@@ -58,7 +58,7 @@ test-long: tools
 long-lane-processes:
 	$(LANE) --keep-going long-parity long-faults long-procedures long-clients long-releases test-forward KEYRUM=$(TARGET)/debug/keyrum
 long-lane-packages:
-	nice -n 19 $(LANE) long-packages
+	nice -n 10 $(LANE) long-packages
 long-lane-simulations:
 	nice -n 19 $(LANE) long-simulations SEEDS=$(SEEDS)
 
