@@ -165,8 +165,9 @@ fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(),
             Some((_, same)) if *same == shared => {}
             Some((other, different)) => {
                 return violation(format_args!(
-                    "the shared properties of multi-Region key {id} differ between Regions: \
-                     {different:?} in {other}, but {shared:?} in {region}"
+                    "the shared properties of multi-Region key {id} differ between {other} and {region}: {}. The values are \
+                     {different:?} and {shared:?}",
+                    list(different.differences(&shared))
                 ));
             }
         }
@@ -189,6 +190,24 @@ struct SharedProperties {
 }
 
 impl SharedProperties {
+    /// Returns the names of the properties in which two members differ.
+    fn differences(&self, other: &Self) -> impl Iterator<Item = &'static str> {
+        let history = |of: &Self| (of.on_demand_count, of.rotations.clone());
+        let properties = [
+            ("primary Region", self.primary != other.primary),
+            ("replicas", self.roster != other.roster),
+            ("key material", self.materials != other.materials),
+            (
+                "rotation schedule",
+                self.automatic_rotation != other.automatic_rotation,
+            ),
+            ("past rotations", history(self) != history(other)),
+        ];
+        properties
+            .into_iter()
+            .filter_map(|(name, differs)| differs.then_some(name))
+    }
+
     fn of(state: &State, key: &Key) -> Self {
         let key_ref: KeyRef = key.reference();
         let family = state.family(key_ref);
