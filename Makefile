@@ -83,9 +83,11 @@ long-simulations:
 	$(TARGET)/debug/keyrum lab sim --seed 1 --seeds 40
 	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS)
 
-# Builds the optimized packages and images, and tests `cargo install` from a git URL, which rebuilds everything.
+# Builds the optimized packages and images, runs the safety mechanisms' scenarios with that binary, and tests
+# `cargo install` from a git URL, which rebuilds everything.
 long-packages:
 	packages/dist.sh
+	KEYRUM_BIN=$$(ls $(TARGET)/*-linux-gnu/dist/keyrum) $(CARGO) test --workspace --test e2e -- --ignored lab::compare::
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
 
 # Tests `keyrum dev --forward` against moto's server, which it installs with pip.

@@ -2,6 +2,7 @@
 //!
 //! `KEYRUM_SCREENSHOTS=DIRECTORY` saves screenshots of the report. `docs/images/lab-report.png` is one of them.
 
+mod comparison;
 mod player;
 mod sample;
 

@@ -38,8 +38,7 @@ use futures_util::future::join_all;
 use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{deadline_within, lock};
 use keyrum_state::State;
-use keyrum_types::planted::{self, Bug};
-use keyrum_types::{LogIndex, NodeId};
+use keyrum_types::{LogIndex, Mechanism, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ReadPolicy;
 use openraft::{Instant as _, ServerState};
@@ -318,6 +317,13 @@ impl Inner {
     /// Its state is then as fresh as a linearizable read, provided that the clocks run at nearly the same rate.
     /// Returning false is always safe, because the read falls back to a quorum check.
     pub(crate) fn holds_lease(&self) -> bool {
+        let timing = self.config.timing;
+        self.holds_lease_of(timing.lease())
+            || self.world.switches().is_off(Mechanism::LeaseMargin)
+                && self.holds_lease_of(timing.vote_hold())
+    }
+
+    fn holds_lease_of(&self, period: Duration) -> bool {
         let metrics = self.metrics.borrow_watched();
         let Some(acked) = &metrics.last_quorum_acked else {
             return false;
@@ -330,7 +336,7 @@ impl Inner {
             // After a leadership transfer or a removal, another node can lead before the lease expires.
             && !self.leadership.is_transferring()
             && membership.get_joint_config().iter().all(|voters| voters.contains(&me))
-            && acked.elapsed() < self.config.timing.lease()
+            && acked.elapsed() < period
     }
 
     /// Returns the highest log index that a client may have seen applied on any node. It is valid only on a leader that
@@ -350,7 +356,9 @@ impl Inner {
             return None;
         }
         let index = self.highest_visible_index();
-        self.holds_lease().then_some(index)
+        let holds_lease = self.holds_lease_of(self.config.timing.lease())
+            || self.holds_lease() && self.world.switches().skips(Mechanism::LeaseMargin);
+        holds_lease.then_some(index)
     }
 
     /// Returns a read index after Keyrum's own leadership check, which does not wait for the followers' disks. Returns
@@ -437,7 +445,7 @@ impl Inner {
     /// Confirms this node's leadership with a quorum and returns a read index. Tries Keyrum's check first, and then
     /// openraft's.
     async fn read_index_as_leader(&self) -> Option<LogIndex> {
-        if planted::is(Bug::ReadWithoutReadIndex) {
+        if self.world.switches().skips(Mechanism::ReadIndex) {
             return Some(self.shared.live().index());
         }
         if let Some(index) = self.index_by_quorum_check().await {

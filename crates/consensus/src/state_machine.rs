@@ -16,7 +16,7 @@ use keyrum_peers::codec;
 use keyrum_runtime::{Blocking, span_time};
 use keyrum_state::{Applied, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State};
 use keyrum_store::{LogRow, Store};
-use keyrum_types::{LogIndex, NodeId, Region};
+use keyrum_types::{LogIndex, NodeId, Region, Switches};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, Membership, OptionalSend};
 
@@ -35,6 +35,7 @@ pub(crate) struct StateMachine {
     shared: Arc<SharedState>,
     store: Store,
     blocking: Blocking,
+    switches: Switches,
 }
 
 impl StateMachine {
@@ -44,6 +45,7 @@ impl StateMachine {
         node: NodeId,
         store: Store,
         blocking: Blocking,
+        switches: Switches,
     ) -> Result<(Self, Arc<SharedState>), io::Error> {
         let mut state = State::new(region.clone());
         let mut last_applied = None;
@@ -86,6 +88,7 @@ impl StateMachine {
             shared: shared.clone(),
             store,
             blocking,
+            switches,
         };
         Ok((machine, shared))
     }
@@ -109,7 +112,7 @@ impl StateMachine {
             let result = match payload {
                 Payload::Blank => None,
                 Payload::Proposal(proposal) => {
-                    let applied = apply_proposal(&mut live.state, &proposal)?;
+                    let applied = apply_proposal(&mut live.state, &proposal, self.switches)?;
                     has_messages |= applied.outcome.iter().flatten().any(may_queue_message);
                     context = Some(EntryContext {
                         proposal: *proposal,
@@ -215,8 +218,12 @@ impl AppliedEntry {
 }
 
 /// Applies a proposal. Fails if the resulting feature level is higher than this binary supports.
-pub(crate) fn apply_proposal(state: &mut State, proposal: &Proposal) -> Result<Applied, io::Error> {
-    let applied = keyrum_state::apply(state, proposal);
+pub(crate) fn apply_proposal(
+    state: &mut State,
+    proposal: &Proposal,
+    switches: Switches,
+) -> Result<Applied, io::Error> {
+    let applied = keyrum_state::apply_with_switches(state, proposal, switches);
     if state.feature_level() > FEATURE_LEVEL_SUPPORTED {
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,

@@ -40,7 +40,7 @@ pub(crate) use dev::Dev;
 pub(crate) use explore::LabExplore;
 pub(crate) use fault::{Fault, Inject};
 pub(crate) use key_files::{KeyFiles, LockArgs, UnlockArgs};
-pub(crate) use lab::{Lab, LabOutputs, LabReport, LabSim, LabSweep};
+pub(crate) use lab::{Lab, LabCompare, LabOutputs, LabReport, LabSim, LabSweep};
 pub(crate) use log::{Log, LogShow, LogVerify};
 pub(crate) use policy::{Explain, Policy};
 pub(crate) use test::{ListCalls, Test};

@@ -138,10 +138,8 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
         });
     // The exporter sends spans from a thread outside any runtime, so it needs explicit runtime handles.
     let export_runtime = background.as_ref().unwrap_or(&runtime);
-    let world = World {
-        tasks: Tasks::separate_pools(&runtime, export_runtime),
-        ..World::real()
-    };
+    let mut world = World::real();
+    world.tasks = Tasks::separate_pools(&runtime, export_runtime);
     let traces = match &command {
         CliCommand::Dev(_) => TraceExporter::start(&world, "dev"),
         CliCommand::Node(args) => {
@@ -196,6 +194,7 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::Lab(cli::Lab::Run(args)) => keyrum_lab::runner::run(&args.into()).await,
         CliCommand::Lab(cli::Lab::Explore(args)) => commands::lab::explore(*args).await,
         CliCommand::Lab(cli::Lab::Sweep(args)) => commands::lab::sweep::run(&args).await,
+        CliCommand::Lab(cli::Lab::Compare(args)) => commands::lab::compare::run(&args).await,
         CliCommand::Lab(cli::Lab::Report(args)) => commands::lab::report::write(&args),
         CliCommand::Completions { shell } => print_completions(shell),
     }

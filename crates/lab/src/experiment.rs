@@ -11,12 +11,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use keyrum_types::{NodeId, Operation};
+use keyrum_types::{Mechanism, NodeId, Operation};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::animation::Animation;
 use crate::formatting::list;
+use crate::space_time::SpaceTime;
 use crate::state_checks::Finding;
 
 /// The name of the checker that verifies that a run's faults took effect.
@@ -69,6 +70,12 @@ pub struct Experiment {
     #[serde(default, skip_serializing_if = "Animation::is_empty")]
     #[serde(rename = "motion")]
     pub animation: Animation,
+    /// The safety mechanisms that were switched off, each with the number of times that it would have acted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub without: BTreeMap<Mechanism, u64>,
+    /// The details that only `keyrum lab compare` records, for its diagrams.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space_time: Option<SpaceTime>,
     /// The IDs of the keys that existed before the run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub seeded_keys: BTreeSet<String>,

@@ -8,11 +8,13 @@
 
 pub mod animation;
 pub mod checksum;
+pub mod comparison;
 pub mod conclusion;
 pub mod experiment;
 pub mod formatting;
 pub mod history_checks;
 pub mod measure;
+pub mod mechanisms;
 mod node_choice;
 pub mod outputs;
 pub mod report;
@@ -20,6 +22,7 @@ pub mod runner;
 pub mod scenario;
 pub mod script;
 pub mod seeded_rng;
+pub mod space_time;
 pub mod state_checks;
 pub mod sweep;
 pub mod workload;

@@ -137,10 +137,8 @@ mod tests {
                 origin_ms,
                 running_since: is_clock_running.then(Instant::now),
             };
-            let world = World {
-                clock: Arc::new(clock),
-                ..World::real()
-            };
+            let mut world = World::real();
+            world.clock = Arc::new(clock);
             let started = Instant::now();
             world.sleep_aligned(Duration::from_millis(200)).await;
             assert_eq!(started.elapsed(), Duration::from_millis(expected_ms));

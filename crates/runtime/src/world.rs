@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use keyrum_types::{Clock, Entropy, UnixMillis};
+use keyrum_types::{Clock, Entropy, Switches, UnixMillis};
 
 use crate::blocking::Blocking;
 use crate::network::{Network, Tcp};
@@ -23,6 +23,8 @@ pub struct World {
     pub blocking: Blocking,
     /// The thread pools on which tasks run.
     pub tasks: Tasks,
+    /// Private, so that no `World` that began as a real one can get other switches.
+    switches: Switches,
 }
 
 impl World {
@@ -39,7 +41,32 @@ impl World {
             network: Arc::new(Tcp { source_addr: None }),
             blocking: Blocking::Threads,
             tasks: Tasks::single_pool(),
+            switches: Switches::NONE,
         }
+    }
+
+    /// Returns the `World` of a simulated host, which is the only kind in which safety mechanisms can be off.
+    pub fn simulated(
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+        network: Arc<dyn Network>,
+        blocking: Blocking,
+        switches: Switches,
+    ) -> Self {
+        let tasks = Tasks::single_pool();
+        Self {
+            clock,
+            entropy,
+            network,
+            blocking,
+            tasks,
+            switches,
+        }
+    }
+
+    /// Returns the switches of the safety mechanisms.
+    pub fn switches(&self) -> Switches {
+        self.switches
     }
 }
 

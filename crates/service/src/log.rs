@@ -11,8 +11,7 @@ use keyrum_state::{
     Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State,
     decide,
 };
-use keyrum_types::LogIndex;
-use keyrum_types::planted::{self, Bug};
+use keyrum_types::{LogIndex, Mechanism};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::faults::FaultEffects;
@@ -135,7 +134,7 @@ impl LogClient {
         if let Some(stale) = self.faults.stale_state(ctx.mode) {
             Box::pin(self.faults.check_visible(&stale, &caller, &command)).await?;
         }
-        if planted::is(Bug::AuthorizeBeforeDecide) {
+        if self.world.switches().is_off(Mechanism::LogAuthorization) {
             self.authorize_locally(&caller, &command)?;
         }
         let has_audit_details = caller.details.audit.is_some();
@@ -146,12 +145,16 @@ impl LogClient {
         Ok((index, events))
     }
 
-    /// Rejects a caller who is not authorized according to this node's possibly stale state. Only the planted bug
-    /// `AuthorizeBeforeDecide`, a deliberate defect that tests can enable, relies on this check.
+    /// Rejects a caller who is not authorized according to this node's possibly stale state. Only a simulation without
+    /// [`Mechanism::LogAuthorization`] relies on this check.
     fn authorize_locally(&self, caller: &Caller, command: &Command) -> Result<(), ServiceError> {
         let (state, now) = (self.group.state(), self.world.clock.now());
-        match planted::without(|| decide(&state, Some(caller), now, command)) {
-            Err(refusal @ Refusal::NotAuthorized(_)) => Err(ServiceError::Refused(refusal)),
+        match decide(&state, Some(caller), now, command) {
+            Err(refusal @ Refusal::NotAuthorized(_))
+                if self.world.switches().skips(Mechanism::LogAuthorization) =>
+            {
+                Err(ServiceError::Refused(refusal))
+            }
             _ => Ok(()),
         }
     }

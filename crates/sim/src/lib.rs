@@ -36,6 +36,7 @@ pub mod run;
 
 mod clock_and_entropy;
 mod series;
+mod switchboard;
 
 mod key_stores;
 pub mod shorten;
@@ -46,7 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use keyrum_lab::workload::Workload;
-use keyrum_types::NodeId;
+use keyrum_types::{Mechanism, NodeId};
 
 use crate::plant::PlantedBug;
 
@@ -99,6 +100,10 @@ pub struct SimOptions {
     pub scenario: Option<(String, Scenario)>,
     /// The writer that receives the trace.
     pub trace: Option<Box<dyn Write>>,
+    /// The safety mechanisms to switch off, in addition to those of the scenario.
+    pub without: BTreeSet<Mechanism>,
+    /// The mechanism for whose space-time diagram [`record`] collects details.
+    pub space_time: Option<Mechanism>,
     /// A planted bug to enable, in order to test that the run detects it.
     pub planted_bug: Option<PlantedBug>,
     /// The numbers of the planned faults to inject, or `None` for all of them. A run with a subset of its plan skips
@@ -124,6 +129,8 @@ impl SimOptions {
             nodes: DEFAULT_NODES,
             scenario: None,
             trace: None,
+            without: BTreeSet::new(),
+            space_time: None,
             planted_bug: None,
             faults: None,
             workloads: Vec::new(),

@@ -7,6 +7,7 @@
 //! A *link* is the path between two hosts, and a *segment* is the data of one write. A fault is identified by its
 //! *number*, which is its index in the run's fault plan.
 
+mod arrow_recorder;
 pub(crate) mod certificates;
 mod inbound;
 pub(crate) mod link_faults;

@@ -35,6 +35,7 @@ use crate::fault_effects::EffectCounts;
 use crate::key_stores::MockKeyStores;
 use crate::network::SharedNetwork;
 use crate::network::certificates::Certificates;
+use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
 use blueprint::LastStart;
 use raft_events::RaftEvents;
@@ -84,6 +85,7 @@ pub(crate) struct ClusterContext {
     pub(crate) network: Arc<SharedNetwork>,
     pub(crate) trace: Trace,
     pub(crate) effects: EffectCounts,
+    pub(crate) switched_off: Arc<SwitchedOff>,
     /// The mock backends of custom key stores, if the run uses any.
     pub(crate) key_stores: Option<MockKeyStores>,
     /// The TLS certificates, if the run has a fault that makes them expire.

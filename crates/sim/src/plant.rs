@@ -28,36 +28,14 @@ pub enum PlantedBug {
 }
 
 /// Every planted bug, with its name.
-const NAMES: [(&str, PlantedBug); 31] = [
-    (
-        "acknowledge-before-sync",
-        in_code(Bug::AcknowledgeBeforeSync),
-    ),
-    ("vote-not-synced", in_code(Bug::VoteNotSynced)),
-    (
-        "read-without-read-index",
-        in_code(Bug::ReadWithoutReadIndex),
-    ),
+const NAMES: [(&str, PlantedBug); 21] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
-    (
-        "authorize-before-decide",
-        in_code(Bug::AuthorizeBeforeDecide),
-    ),
     ("digest-skipped", in_code(Bug::DigestSkipped)),
     ("lying-disks", PlantedBug::LyingDisks),
     ("forgetful-node", PlantedBug::ForgetfulNode),
     ("hash-map-in-state", in_code(Bug::HashMapInState)),
-    ("message-taken-twice", in_code(Bug::MessageTakenTwice)),
-    ("epoch-ignored", in_code(Bug::EpochIgnored)),
-    (
-        "step-up-before-step-down",
-        in_code(Bug::StepUpBeforeStepDown),
-    ),
-    ("rotate-unconfirmed", in_code(Bug::RotateUnconfirmed)),
     ("claimed-delivery", PlantedBug::ClaimedDelivery),
-    ("candidate-at-once", in_code(Bug::CandidateAtOnce)),
-    ("leader-stays", in_code(Bug::LeaderStays)),
     ("clock-goes-back", in_code(Bug::ClockGoesBack)),
     ("loss-ignored", in_code(Bug::LossIgnored)),
     ("silence-trusted", in_code(Bug::SilenceTrusted)),
@@ -103,13 +81,7 @@ impl PlantedBug {
         match self {
             Self::ClaimedDelivery
             | Self::InCode(
-                Bug::HashMapInState
-                | Bug::MessageTakenTwice
-                | Bug::EpochIgnored
-                | Bug::StepUpBeforeStepDown
-                | Bug::RotateUnconfirmed
-                | Bug::OldMessagesDropped
-                | Bug::ReconcileOnlyResends,
+                Bug::HashMapInState | Bug::OldMessagesDropped | Bug::ReconcileOnlyResends,
             ) => 3,
             _ => 1,
         }

@@ -16,6 +16,7 @@ mod final_checks;
 mod inject;
 mod membership;
 mod multi_region;
+mod node_observer;
 
 mod liveness;
 mod recording;
@@ -31,6 +32,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use keyrum_lab::experiment::{CheckResult, CheckVerdict, Experiment, Status};
+use keyrum_lab::formatting::list;
 use keyrum_lab::history_checks;
 use keyrum_lab::measure::{Measurements, impacts};
 use keyrum_lab::scenario::{ExecutionMode, FaultPlan, Scenario};
@@ -55,12 +57,14 @@ use crate::network::link_faults::LinkFaultTable;
 use crate::node::{ExitReason, Machine};
 use crate::operator::Operator;
 use crate::plant::PlantedBug;
+use crate::switchboard::SwitchedOff;
 use crate::trace::{Trace, TraceSubscriber};
 use crate::{CAN_RUN, NODES_MAX, REGIONS_MAX, STEP_MS, SimOptions, Verdict, cluster};
 use disk_damage::DiskDamage;
 use inject::InjectedFault;
 use membership::ChangeQueue;
 use multi_region::{PendingOperation, RegionMonitor};
+use node_observer::NodeObserver;
 use recording::Recording;
 use script::ActiveScript;
 use setup::RunSetup;
@@ -134,6 +138,8 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         minutes: options.minutes,
         time: &time,
         trace: &trace,
+        without: &options.without,
+        space_time: options.space_time,
         planted_bug: options.planted_bug,
         faults: options.faults.as_ref(),
         workloads: &options.workloads,
@@ -158,6 +164,9 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
         None => format!("Seed {seed}, simulated"),
     };
+    if !options.without.is_empty() {
+        experiment.title += &format!(" without {}", list(&options.without));
+    }
     if let Some(scenario) = scenario {
         experiment.about.clone_from(&scenario.about);
     }
@@ -174,6 +183,9 @@ fn resolve_options(options: &mut SimOptions) {
     let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
     options.regions = regions.clamp(1, REGIONS_MAX);
     options.nodes = nodes.clamp(1, NODES_MAX);
+    options
+        .without
+        .extend(scenario.into_iter().flat_map(Scenario::without));
     options.workloads.extend(match scenario {
         Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
         None => Workload::standard(options.regions),
@@ -204,6 +216,11 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
             .map(ToString::to_string)
             .collect(),
         disaster: options.disaster,
+        without: options
+            .without
+            .iter()
+            .map(|mechanism| (*mechanism, 0))
+            .collect(),
         status: Status::Failed,
         measurements: None,
         impacts: Vec::new(),
@@ -289,7 +306,7 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     verdict.plan = run.plan.iter().map(describe).collect();
     let result = run.run_phases();
     if let Err(finding) = result {
-        run.findings.push(finding);
+        run.add_violation(finding);
     }
     let mut experiment = run.take_experiment();
     if let Some(disaster) = verdict.disaster.filter(|_| run.findings.is_empty()) {
@@ -353,6 +370,9 @@ pub(crate) struct Run {
     pub(crate) key_stores: Option<MockKeyStores>,
     pub(crate) certificates: Option<Rc<Certificates>>,
     pub(crate) rng: SeededRng,
+    pub(crate) switched_off: Arc<SwitchedOff>,
+    /// Records the nodes' changes, if a space-time diagram needs them.
+    node_observer: Option<NodeObserver>,
     pub(crate) planted_bug: Option<PlantedBug>,
     /// The earliest time at which the planted `ClaimedDelivery` bug may strike again.
     pub(crate) next_planted_bug_ms: u64,
@@ -392,6 +412,21 @@ impl Run {
         }
     }
 
+    /// Adds the finding of a check that runs during the simulation, unless that check has failed before.
+    fn add_violation(&mut self, finding: Finding) {
+        if self
+            .findings
+            .iter()
+            .any(|known| known.check == finding.check)
+        {
+            return;
+        }
+        if let Some(observer) = &mut self.node_observer {
+            observer.record_violation(self.time.ms(), &finding);
+        }
+        self.findings.push(finding);
+    }
+
     /// Runs the fault phase, the healing phase and the final checks. Stops at the first finding that makes the rest
     /// pointless.
     fn run_phases(&mut self) -> Result<(), Finding> {
@@ -402,7 +437,16 @@ impl Run {
         {
             self.run_due_fault_actions();
             self.serve_script();
-            self.step()?;
+            match self.step() {
+                // Without a mechanism, the script goes on, to show what a violated invariant means for clients.
+                Err(finding) if self.script.is_some() && !self.switched_off.is_empty() => {
+                    self.add_violation(finding)
+                }
+                result => result?,
+            }
+        }
+        if !self.findings.is_empty() {
+            return Ok(());
         }
         // Clear the active faults, and cancel those that have not begun.
         self.faults_until_ms = self.faults_until_ms.min(self.time.ms());
@@ -468,23 +512,22 @@ impl Run {
         self.time.set_ms(self.time.ms() + STEP_MS);
     }
 
-    /// Advances simulated time by one step, and runs the checks and triggers that follow each step.
+    /// Advances simulated time by one step, and runs the checks and triggers that follow each step. Returns the
+    /// first finding.
     fn step(&mut self) -> Result<(), Finding> {
         self.advance();
         self.skew_clocks();
-        self.check_nodes()?;
+        self.observe_nodes();
+        let mut checked = self.check_nodes();
         self.record_policy_enforcement_start();
-        self.check_damaged_nodes()?;
+        checked = checked.and(self.check_damaged_nodes());
         self.poll_raft_events();
-        if let Some(finding) = self
-            .monitors
-            .iter_mut()
-            .find_map(|region| region.clock_regression.take())
-        {
-            return Err(finding);
+        let mut monitors = self.monitors.iter_mut();
+        if let Some(finding) = monitors.find_map(|region| region.clock_regression.take()) {
+            checked = checked.and(Err(finding));
         }
         if self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
-            self.check_liveness()?;
+            checked = checked.and(self.check_liveness());
         }
         self.poll_membership_changes();
         if self.time.ms().is_multiple_of(RECOVERY_EVERY_MS)
@@ -494,7 +537,7 @@ impl Run {
             self.recovery
                 .observe(self.time.ms() * 1_000, &self.members_by_region());
         }
-        Ok(())
+        checked
     }
 
     /// Returns the status of every node, grouped by Region index.
@@ -512,6 +555,7 @@ impl Run {
     fn check_nodes(&mut self) -> Result<(), Finding> {
         let mut leader_changed = false;
         let mut has_advanced = false;
+        let mut result = Ok(());
         for machine in &self.machines {
             let location = machine.location;
             let monitor = &mut self.monitors[location.region];
@@ -540,7 +584,8 @@ impl Run {
                     let checked = monitor
                         .ballots
                         .observe(location.node, running.group.ballot());
-                    checked.map_err(|finding| in_region(location.region, finding))?;
+                    result =
+                        result.and(checked.map_err(|finding| in_region(location.region, finding)));
                 }
                 // All nodes of a Region must have the same state digest at the same log index.
                 if running.applied.has_changed().unwrap_or(false) {
@@ -553,7 +598,8 @@ impl Run {
                     );
                     self.metrics.last_index = self.metrics.last_index.max(index);
                     let checked = monitor.digests.observe(location.node, index, digest);
-                    checked.map_err(|finding| in_region(location.region, finding))?;
+                    result =
+                        result.and(checked.map_err(|finding| in_region(location.region, finding)));
                     has_advanced |= monitor.advance(index, state);
                 }
                 // If the disk fails while an entry's history is written, the entry is applied without a notification.
@@ -563,16 +609,16 @@ impl Run {
                     has_advanced |= monitor.advance(status.digest_index, running.group.state());
                 }
             }
-            self.check_exit(location, process.exit.as_ref())?;
+            result = result.and(self.check_exit(location, process.exit.as_ref()));
         }
         if leader_changed {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
         }
         if has_advanced && self.has_families() {
-            self.check_families()?;
+            result = result.and(self.check_families());
         }
         self.crash_exited_machines();
-        Ok(())
+        result
     }
 
     /// Checks why a node has exited, if it has. Only a disk fault excuses a node that fails to start or stops itself.

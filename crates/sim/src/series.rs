@@ -206,6 +206,7 @@ mod tests {
         Verdict {
             unchecked: Default::default(),
             disaster: None,
+            without: Default::default(),
             seed,
             minutes: 0.5,
             regions: 1,

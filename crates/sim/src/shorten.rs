@@ -103,6 +103,7 @@ mod tests {
         Verdict {
             unchecked: Default::default(),
             disaster: None,
+            without: Default::default(),
             seed: 1,
             minutes: 1.0,
             regions: 1,

@@ -7,9 +7,10 @@ use keyrum_lab::conclusion::Conclusion;
 use keyrum_lab::experiment::{Status, Unchecked, describe_unchecked};
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::measure::{FaultImpact, Measurements, impact_table};
+use keyrum_lab::mechanisms::describe_skips;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::exercised::RunMetrics;
-use keyrum_types::NodeId;
+use keyrum_types::{Mechanism, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{DEFAULT_NODES, Disaster};
@@ -37,6 +38,9 @@ pub struct Verdict {
     /// The disaster that ended the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disaster: Option<Disaster>,
+    /// The safety mechanisms that were switched off, each with the number of times that it would have acted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub without: BTreeMap<Mechanism, u64>,
     /// The result.
     pub status: Status,
     /// Why the run failed or is inconclusive. Empty if it passed.
@@ -93,6 +97,9 @@ impl Verdict {
         for setting in &self.settings {
             command += &format!(" --set {}", shell_quote(setting));
         }
+        for mechanism in self.without.keys() {
+            command += &format!(" --without {mechanism}");
+        }
         if let Some(faults) = &self.faults {
             command += &format!(" --faults {}", format_fault_numbers(faults));
         }
@@ -142,6 +149,9 @@ impl fmt::Display for Verdict {
         } else {
             // The timeline already shows what the script did.
             write_fault_metrics(&self.figures, f)?;
+        }
+        for (mechanism, skips) in &self.without {
+            writeln!(f, "  without {mechanism}: {}", describe_skips(*skips))?;
         }
         write_unchecked(&self.unchecked, f)?;
         let healed = match self.healed_after_ms {

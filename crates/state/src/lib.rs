@@ -39,7 +39,7 @@ mod refusal;
 mod replay;
 mod state;
 
-use keyrum_types::UnixMillis;
+use keyrum_types::{Mechanism, Switches, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub use authorization::access::{Permitted, cross_account_denial, permit_account, permit_key};
@@ -135,7 +135,11 @@ pub struct Applied {
 /// [`Refusal::OutcomeUnknown`]. [`Refusal::ClockUnconfirmed`] is not recorded and changes nothing at all, because the
 /// proposer commits a `ConfirmClock` command and then retries with the same request ID.
 pub fn apply(state: &mut State, proposal: &Proposal) -> Applied {
-    if let Some(outcome) = dedup::lookup(state, proposal.request) {
+    let recorded = dedup::lookup(state, proposal.request);
+    let is_new = recorded.is_none();
+    if let Some(outcome) = recorded
+        && !state.switches.skips(Mechanism::Deduplication)
+    {
         return Applied {
             outcome,
             repeated: true,
@@ -147,13 +151,21 @@ pub fn apply(state: &mut State, proposal: &Proposal) -> Applied {
         clock::follow_proposal(state, proposal);
         execute(state, proposal)
     });
-    if !matches!(outcome, Err(Refusal::ClockUnconfirmed { .. })) {
+    if is_new && !matches!(outcome, Err(Refusal::ClockUnconfirmed { .. })) {
         dedup::record(state, proposal.request, &outcome);
     }
     Applied {
         outcome,
         repeated: false,
     }
+}
+
+/// Like [`apply`], without the safety mechanisms that `switches` turns off. All nodes must have the same switches.
+pub fn apply_with_switches(state: &mut State, proposal: &Proposal, switches: Switches) -> Applied {
+    state.switches = switches;
+    let applied = apply(state, proposal);
+    state.switches = Switches::NONE;
+    applied
 }
 
 /// Decides a proposal's command and, unless the command is rejected, applies its events.

@@ -26,7 +26,6 @@ pub(crate) mod shared_imports;
 
 use std::sync::Arc;
 
-use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, MultiRegionRole, Region, UnixMillis};
 
 use crate::authorization::access::Permitted;
@@ -229,7 +228,7 @@ impl Primary {
             .iter()
             .filter(|(region, _)| *region != own_region);
         let confirmed = others.all(|(_, entry)| entry.confirmed.contains(&pending.material.id));
-        if !confirmed && !planted::is(Bug::RotateUnconfirmed) {
+        if !confirmed {
             return Vec::new();
         }
         let completed = rotation_steps::completion_event(&self.key, pending, at);

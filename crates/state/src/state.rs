@@ -19,7 +19,7 @@ mod queries;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-use keyrum_types::{AccountId, AliasName, KeyId, KeyState, NodeId, Region, UnixMillis};
+use keyrum_types::{AccountId, AliasName, KeyId, KeyState, NodeId, Region, Switches, UnixMillis};
 use rpds::RedBlackTreeMapSync as Map;
 
 use self::grants::Grants;
@@ -82,6 +82,8 @@ pub struct State {
     is_new_region: bool,
     may_lack_tombstones: bool,
     digest: Digest,
+    /// Not part of the replicated state. They are set only during [`crate::apply_with_switches`].
+    pub(crate) switches: Switches,
 }
 
 impl fmt::Debug for State {
@@ -154,6 +156,7 @@ impl State {
             is_new_region: false,
             may_lack_tombstones: false,
             digest,
+            switches: Switches::NONE,
         }
     }
 

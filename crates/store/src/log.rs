@@ -13,7 +13,7 @@
 
 pub(crate) mod mark;
 
-use keyrum_types::planted::{self, Bug};
+use keyrum_types::{Mechanism, Switches};
 
 use crate::StoreError;
 use crate::disk::StoreDir;
@@ -32,6 +32,7 @@ pub(crate) struct Log {
     pub(crate) metadata: Metadata,
     /// The size at which a new segment is started.
     pub(crate) file_bytes_max: u64,
+    pub(crate) switches: Switches,
 }
 
 impl Log {
@@ -63,9 +64,7 @@ impl Log {
             last_id,
             rows,
         })?;
-        // Always sync. Only the planted bug, a deliberate defect that tests can enable, skips the sync of plain
-        // appends.
-        if with_metadata || !planted::is(Bug::AcknowledgeBeforeSync) {
+        if with_metadata || !self.switches.skips(Mechanism::LogSync) {
             self.journal.sync()?;
         }
         if starts_segment {

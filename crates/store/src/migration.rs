@@ -18,7 +18,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyrum_types::LogIndex;
+use keyrum_types::{LogIndex, Switches};
 
 use crate::StoreError;
 use crate::disk::{Database, StoreDir, read_all};
@@ -235,6 +235,7 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
         mark: None,
         metadata,
         file_bytes_max,
+        switches: Switches::NONE,
     };
     let (patches, last_written_index) = (Vec::new(), None);
     let mut history = History::new(

@@ -18,7 +18,7 @@
 
 use std::sync::Arc;
 
-use keyrum_types::LogIndex;
+use keyrum_types::{LogIndex, Switches};
 
 use crate::disk::StoreDir;
 use crate::error::IoContext;
@@ -129,6 +129,7 @@ fn new_log(dir: &dyn StoreDir, mark: MarkFile, file_bytes_max: u64) -> Result<Lo
         mark: Some(mark),
         metadata: Metadata::default(),
         file_bytes_max,
+        switches: Switches::NONE,
     };
     write_metadata(dir, &mut log, None)?;
     Ok(log)
@@ -296,6 +297,7 @@ fn read_log(
         mark: Some(mark),
         metadata: replay.metadata,
         file_bytes_max,
+        switches: Switches::NONE,
     };
     Ok((log, replay.committed))
 }

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-use keyrum_types::LogIndex;
+use keyrum_types::{LogIndex, Switches};
 
 use crate::budget::{Budget, LogPressure, Retention, first_index_to_keep};
 use crate::disk::{Disk, StoreDir};
@@ -60,6 +60,8 @@ pub struct StoreConfig {
     pub history: Retention,
     /// Whether history that was trimmed or dropped earlier counts as missing, so that it is fetched again from a peer.
     pub refills_history: bool,
+    /// The switches of the node's `World`.
+    pub switches: Switches,
 }
 
 impl Default for StoreConfig {
@@ -69,6 +71,7 @@ impl Default for StoreConfig {
             file_bytes_max: 8 << 20,
             history: Retention::All,
             refills_history: false,
+            switches: Switches::NONE,
         }
     }
 }
@@ -122,7 +125,8 @@ impl Store {
         if config.refills_history {
             recovered.history.coverage.reset_floor();
         }
-        let (log, committed) = (recovered.log, recovered.committed);
+        let (mut log, committed) = (recovered.log, recovered.committed);
+        log.switches = config.switches;
         budget.refresh(Some(recovered.snapshot_bytes));
         let shared = Arc::new(Shared {
             name: dir.display_path(),

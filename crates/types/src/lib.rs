@@ -16,6 +16,7 @@ mod grant;
 pub mod hex;
 mod import;
 mod key_store;
+mod mechanism;
 mod operation;
 pub mod planted;
 pub mod record;
@@ -42,6 +43,7 @@ pub use key_store::{
     ConnectionError, ConnectionState, InvalidKeyStoreId, KeyStoreId, KeyStoreType,
     XksProxyConnectivity,
 };
+pub use mechanism::{Mechanism, Switchboard, Switches};
 pub use operation::{AuditFields, Descriptor, Operation, Rate};
 pub use region::{InvalidRegion, Region};
 pub use sealed::{SEALING_FORMAT, SealedMaterial};

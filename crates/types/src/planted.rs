@@ -6,34 +6,18 @@
 //! one; no flag, file or environment variable does. A release build has no switches, and [`is`] is the constant `false`
 //! there.
 //!
-//! Several bugs concern a *family*: a multi-Region primary key and its replicas, which are its *members*. The *family
-//! record* holds their shared properties, and its *epoch* increases when the primary changes.
+//! Unlike a [`Mechanism`](crate::Mechanism) that is switched off, a planted bug is a mistake that no user would want to
+//! study. A *family* is a multi-Region primary key and its replicas, which are its *members*. The *family record* holds
+//! their shared properties.
 
 /// A deliberate defect. Each one breaks one guarantee at one location in the code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// The store acknowledges appended log entries when they are written, before they are synced.
-    AcknowledgeBeforeSync,
-    /// A leader uses its applied index as the read index, without confirming its leadership with a quorum.
-    ReadWithoutReadIndex,
-    /// A Raft vote is not synced to disk until the next write that syncs log entries.
-    VoteNotSynced,
     /// A restarted leader resumes its old term, although it does not know its previous commit index.
     LeaderRestored,
-    /// A Region applies a message from another Region again each time it is redelivered.
-    MessageTakenTwice,
-    /// The versions of two family records are compared only if both have the same epoch, so a late record from a
-    /// previous primary is accepted.
-    EpochIgnored,
-    /// A replica becomes the primary as soon as it is requested to, before the current primary has stepped down.
-    StepUpBeforeStepDown,
-    /// A rotation is completed although not every member has confirmed the new material.
-    RotateUnconfirmed,
     /// The request deduplication table is omitted from snapshots and from the state digest, so a node that was restored
     /// from a snapshot applies a retried request again.
     RequestsForgotten,
-    /// A write is authorized on the node that receives it, instead of at its position in the log.
-    AuthorizeBeforeDecide,
     /// A node installs a received snapshot without verifying its digest.
     DigestSkipped,
     /// Every second snapshot is corrupted in transit. This is not a bug, but the fault that exposes
@@ -41,11 +25,6 @@ pub enum Bug {
     DamagedSnapshots,
     /// The members of a family are notified of a change in the iteration order of a hash map.
     HashMapInState,
-    /// A restarted node starts an election at once and votes for itself, although the leader may still hold a lease
-    /// that relies on this node not voting.
-    CandidateAtOnce,
-    /// A leader without a quorum keeps sending heartbeats.
-    LeaderStays,
     /// A Region's clock is set back by a proposer whose own clock is more than ten seconds behind.
     ClockGoesBack,
     /// A node keeps running after the leader reports that the node has lost part of its log.
@@ -97,7 +76,7 @@ pub const fn is(_: Bug) -> bool {
 
 // Compilation fails if a release build could have a planted bug.
 #[cfg(not(debug_assertions))]
-const _: () = assert!(!is(Bug::AcknowledgeBeforeSync));
+const _: () = assert!(!is(Bug::LeaderRestored));
 
 /// A guard that keeps bugs enabled on the current thread. Dropping it restores the previous set of bugs.
 #[derive(Debug)]
@@ -117,12 +96,6 @@ pub fn plant(bugs: &[Bug]) -> Option<PlantedGuard> {
         previous,
         _not_send,
     })
-}
-
-/// Runs `work` with all planted bugs disabled.
-pub fn without<T>(work: impl FnOnce() -> T) -> T {
-    let _guard = plant(&[]);
-    work()
 }
 
 impl Drop for PlantedGuard {
@@ -159,18 +132,16 @@ mod tests {
     /// thread, such as a server's thread in a test process.
     #[test]
     fn a_bug_is_enabled_only_on_this_thread_while_the_guard_lives() {
-        let bug = Bug::MessageTakenTwice;
+        let bug = Bug::LeaderRestored;
         assert!(!is(bug));
-        let planted = plant(&[bug, Bug::EpochIgnored]);
+        let planted = plant(&[bug, Bug::LossIgnored]);
         assert_eq!(planted.is_some(), cfg!(debug_assertions));
         let Some(planted) = planted else { return };
-        assert!(is(bug) && is(Bug::EpochIgnored) && !is(Bug::VoteNotSynced));
-        assert!(!without(|| is(bug)));
-        assert!(is(bug));
+        assert!(is(bug) && is(Bug::LossIgnored) && !is(Bug::SnapshotsStop));
         std::thread::scope(|threads| {
             threads.spawn(|| assert!(!is(bug)));
         });
         drop(planted);
-        assert!(!is(bug) && !is(Bug::EpochIgnored));
+        assert!(!is(bug) && !is(Bug::LossIgnored));
     }
 }

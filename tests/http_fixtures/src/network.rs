@@ -7,20 +7,19 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use keyrum_runtime::{Blocking, BoxFuture, BoxStream, Listener, Network, Tasks, World};
+use keyrum_runtime::{Blocking, BoxFuture, BoxStream, Listener, Network, World};
 use keyrum_types::{Clock, Entropy, UnixMillis};
 use tokio::io::duplex;
 use tokio::sync::mpsc;
 
 /// Returns a world with an in-memory network and a frozen clock.
 pub fn world() -> World {
-    World {
-        clock: Arc::new(FrozenClock),
-        entropy: Arc::new(CounterEntropy(AtomicU64::new(1))),
-        network: Arc::new(MemoryNetwork::default()),
-        blocking: Blocking::Inline,
-        tasks: Tasks::single_pool(),
-    }
+    let mut world = World::real();
+    world.clock = Arc::new(FrozenClock);
+    world.entropy = Arc::new(CounterEntropy(AtomicU64::new(1)));
+    world.network = Arc::new(MemoryNetwork::default());
+    world.blocking = Blocking::Inline;
+    world
 }
 
 struct FrozenClock;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_peers::{CallError, RpcKind};
-use keyrum_types::planted::{self, Bug};
+use keyrum_types::Mechanism;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -40,7 +40,7 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
         while inner.wait_for_followers().await {
             sleep(inner.quorum_check_interval()).await;
             let still_lacks_quorum = inner.is_leader_without_quorum().await
-                && !planted::is(Bug::LeaderStays)
+                && !inner.world.switches().skips(Mechanism::QuorumCheck)
                 && inner.pause_heartbeats(pause_periods).await;
             // Double the pause, because a follower with a longer election timeout withholds its vote for longer.
             pause_periods = if still_lacks_quorum {

@@ -1,13 +1,13 @@
 //! What a node knows about its group's leader, and about its own part in elections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use keyrum_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::leader_contact::LeaderContact;
-use crate::election::timing::VOTE_HOLD_MAX;
 use crate::election::vote_tracker::VoteTracker;
 
 /// One node's view of the leadership. Lease reads depend on the orderings of its atomic operations.
@@ -21,12 +21,14 @@ pub(crate) struct Leadership {
     heartbeats_paused: AtomicBool,
     /// When this node started, if it had voted in an earlier run.
     restarted_at: Option<Instant>,
+    /// How long this node withholds its vote after a restart.
+    restart_hold: Duration,
     is_full_restart: AtomicBool,
 }
 
 impl Leadership {
     /// Creates the view of a node that starts now. `has_voted` is whether it voted in an earlier run.
-    pub(crate) fn new(votes: VoteTracker, has_voted: bool) -> Self {
+    pub(crate) fn new(votes: VoteTracker, has_voted: bool, restart_hold: Duration) -> Self {
         Self {
             leader: watch::Sender::new(None),
             leader_changes: AtomicU64::new(0),
@@ -35,6 +37,7 @@ impl Leadership {
             is_transferring: AtomicBool::new(false),
             heartbeats_paused: AtomicBool::new(false),
             restarted_at: has_voted.then(Instant::now),
+            restart_hold,
             is_full_restart: AtomicBool::new(false),
         }
     }
@@ -96,6 +99,10 @@ impl Leadership {
         self.restarted_at.is_some()
     }
 
+    pub(crate) fn restart_hold(&self) -> Duration {
+        self.restart_hold
+    }
+
     /// Records that all nodes of the group were down when this node started, so that no earlier lease can still exist.
     pub(crate) fn record_full_restart(&self) {
         self.is_full_restart.store(true, Ordering::Release);
@@ -106,6 +113,6 @@ impl Leadership {
         !self.is_full_restart.load(Ordering::Acquire)
             && self
                 .restarted_at
-                .is_some_and(|restarted| restarted.elapsed() < VOTE_HOLD_MAX)
+                .is_some_and(|restarted| restarted.elapsed() < self.restart_hold)
     }
 }

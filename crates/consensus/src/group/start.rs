@@ -14,8 +14,8 @@ use std::time::Duration;
 use keyrum_peers::Links;
 use keyrum_runtime::{BoxFuture, Listener, World, spawn};
 use keyrum_store::Store;
-use keyrum_types::NodeId;
 use keyrum_types::planted::{self, Bug};
+use keyrum_types::{Mechanism, NodeId};
 use openraft::{RaftState, SnapshotPolicy};
 use tokio::sync::watch;
 
@@ -292,16 +292,21 @@ impl Inner {
     ) -> Result<Self, StartError> {
         let (machine, shared) = {
             let (region, node) = (config.region.clone(), config.node);
-            let (store, blocking) = (store.clone(), world.blocking);
-            let open = move || StateMachine::open(&region, node, store, blocking);
+            let (store, blocking, switches) = (store.clone(), world.blocking, world.switches());
+            let open = move || StateMachine::open(&region, node, store, blocking, switches);
             let opened = world.blocking.run(open).await;
             opened.map_err(|error| StartError::Storage(error.to_string()))?
         };
         let log = LogStorage::new(store.clone(), world.blocking);
         let vote_tracker = log.vote_tracker();
         let directory = PeerDirectory::new(&config, links.clone(), world.clone());
-        // A restarted node must not stand for election yet. Planted bugs, which only tests enable, break such rules.
-        let enable_elections = !plan.has_voted || planted::is(Bug::CandidateAtOnce);
+        // A restarted node must not stand for election yet.
+        let enable_elections = !plan.has_voted;
+        let restart_hold = if plan.has_voted && world.switches().skips(Mechanism::VoteHold) {
+            Duration::ZERO
+        } else {
+            VOTE_HOLD_MAX
+        };
         let raft_config = raft_config(&config, enable_elections).map_err(StartError::Raft)?;
         let mut seed = [0; 8];
         world.entropy.fill(&mut seed);
@@ -319,7 +324,7 @@ impl Inner {
             readiness: readiness::ReadinessMonitor::default(),
             proposer: Proposer::new(RequestIdGenerator::new(config.node, plan.start_number)),
             reads: Default::default(),
-            leadership: Leadership::new(vote_tracker, plan.has_voted),
+            leadership: Leadership::new(vote_tracker, plan.has_voted, restart_hold),
             bootstrap: Bootstrap::new(plan.is_newcomer),
             snapshots: Default::default(),
             shutdown: Default::default(),
@@ -388,7 +393,7 @@ impl Inner {
         let spread_ms = self.config.timing.vote_hold().as_millis() as u64 / 2;
         let jitter = Duration::from_millis(u64::from_le_bytes(random_bytes) % spread_ms);
         let closed = closing.wait_for(|closing| *closing);
-        if tokio::time::timeout(VOTE_HOLD_MAX + jitter, closed)
+        if tokio::time::timeout(self.leadership.restart_hold() + jitter, closed)
             .await
             .is_err()
         {

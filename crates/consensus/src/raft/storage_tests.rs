@@ -20,8 +20,14 @@ impl StoreBuilder<TypeConfig, LogStorage, StateMachine, tempfile::TempDir> for R
         let store = Store::open(RealDisk::shared(), dir.path(), StoreConfig::default()).unwrap();
         let region: Region = "us-east-1".parse().unwrap();
         let node = 1;
-        let (machine, _) =
-            StateMachine::open(&region, node, store.clone(), Blocking::Threads).unwrap();
+        let (machine, _) = StateMachine::open(
+            &region,
+            node,
+            store.clone(),
+            Blocking::Threads,
+            keyrum_types::Switches::NONE,
+        )
+        .unwrap();
         Ok((dir, LogStorage::new(store, Blocking::Threads), machine))
     }
 }

@@ -116,10 +116,8 @@ async fn reads_do_not_wait_for_disks() {
     drop(listeners);
     let mut groups = Vec::new();
     for node in peers.keys() {
-        let world = World {
-            blocking: Blocking::Slowed(&DISK),
-            ..World::real()
-        };
+        let mut world = World::real();
+        world.blocking = Blocking::Slowed(&DISK);
         groups.push(start(*node, &peers, world).await);
     }
     for group in &groups {

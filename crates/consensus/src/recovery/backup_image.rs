@@ -8,7 +8,7 @@ use keyrum_state::codec::{StateDecoder, StateOutline, decode_proposal, encode_st
 use keyrum_state::recovery::log_loss_commands;
 use keyrum_state::{Digest, State, apply_command};
 use keyrum_store::Store;
-use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
+use keyrum_types::{LogIndex, NodeId, Region, Switches, UnixMillis};
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId as _;
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ fn replay(store: &Store, region: &Region) -> Result<(State, LogIndex), StartErro
             let entry: Entry = format::decode(&row.bytes).map_err(storage_error)?;
             if let EntryPayload::Normal(proposal) = entry.payload {
                 let proposal = decode_proposal(&proposal.0).map_err(storage_error)?;
-                apply_proposal(&mut state, &proposal).map_err(storage_error)?;
+                apply_proposal(&mut state, &proposal, Switches::NONE).map_err(storage_error)?;
             }
             next_index = row.index + 1;
         }

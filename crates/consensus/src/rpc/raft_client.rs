@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_peers::{CallError, PeerClient, Purpose, RpcKind};
-use keyrum_types::NodeId;
 use keyrum_types::planted::{self, Bug};
+use keyrum_types::{Mechanism, NodeId};
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
@@ -268,6 +268,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         self.vote_tracker
             .check_no_election()
             .map_err(unreachable_error)?;
+        if self.directory.world.switches().skips(Mechanism::PreVote) {
+            let (last_log_id, is_granted) = (None, true);
+            return Ok(VoteResponse::new(rpc.vote, last_log_id, is_granted));
+        }
         let timeout = self.timing.response_timeout();
         self.request_vote(RpcKind::PreVote, rpc, timeout).await
     }

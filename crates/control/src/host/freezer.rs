@@ -36,13 +36,12 @@ impl Freezer {
 
     /// Returns a copy of `world` whose network is controlled by this freezer.
     pub(super) fn wrap_world(self: &Arc<Self>, world: &World) -> World {
-        World {
-            network: Arc::new(Freezable {
-                inner: world.network.clone(),
-                freezer: self.clone(),
-            }),
-            ..world.clone()
-        }
+        let mut world = world.clone();
+        world.network = Arc::new(Freezable {
+            inner: world.network,
+            freezer: self.clone(),
+        });
+        world
     }
 
     fn poll_unfrozen(&self, cx: &Context<'_>) -> Poll<()> {

@@ -47,10 +47,8 @@ struct Fixture {
 
 async fn fixture() -> Fixture {
     let clock = Arc::new(ManualClock(AtomicU64::new(NOW)));
-    let world = World {
-        clock: clock.clone(),
-        ..world()
-    };
+    let mut world = world();
+    world.clock = clock.clone();
     let node = RecordingNode::new();
     let server = Server::start(&world, ADDR, node.endpoint(), Limits::default())
         .await

@@ -6,16 +6,16 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use keyrum_lab::outputs::Outputs;
 use keyrum_lab::runner;
 use keyrum_lab::scenario::Override;
 use keyrum_lab::sweep::Axis;
 use keyrum_sim::{NODES_MAX, REGIONS_MAX};
-use keyrum_types::NodeId;
+use keyrum_types::{Mechanism, NodeId};
 
-use super::headings::OUTPUT;
+use super::headings::{FAULTS, OUTPUT};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lab {
@@ -59,6 +59,17 @@ pub(crate) enum Lab {
   keyrum lab sweep cluster-config/sweeps/read-modes.toml --vary reads=linearizable,lease,local \\
     --vary election_timeout=300ms,1s --seeds 10 --output sweep.html --csv sweep.csv")]
     Sweep(LabSweep),
+    /// Simulate a scenario with and without a safety mechanism, and show what the mechanism prevents and what it costs
+    ///
+    /// Without arguments, lists the mechanisms. The exit status is 0 if the run fails only without the mechanism, 1 if
+    /// it fails with it, and 3 if the comparison shows no difference.
+    #[command(after_help = "Examples:
+  # See what the read index is for, with a diagram of both runs
+  keyrum lab compare --without read-index --output read-index.html
+
+  # Find out whether your own scenario needs the pre-vote
+  keyrum lab compare --without pre-vote --scenario cluster-config/experiments/bridge.toml --seeds 10")]
+    Compare(LabCompare),
     /// Create an HTML report from an experiment's history, with verdicts, violations and a timeline
     Report(LabReport),
 }
@@ -127,8 +138,15 @@ pub(crate) struct LabSweep {
     pub(crate) file: PathBuf,
     /// A setting of the scenario and its values, such as nodes=3,5 or fault.1.for=2s,10s. May be repeated. The first
     /// setting is the x axis of the plots
-    #[arg(long, required = true, value_name = "NAME=VALUE,...")]
+    #[arg(
+        long,
+        required_unless_present = "without",
+        value_name = "NAME=VALUE,..."
+    )]
     pub(crate) vary: Vec<Axis>,
+    /// Also run every combination without each of these safety mechanisms. `keyrum lab compare` lists them
+    #[arg(long, value_parser = mechanism_parser(), value_delimiter = ',', hide_possible_values = true, value_name = "MECHANISM,...")]
+    pub(crate) without: Vec<Mechanism>,
     /// Replace a setting in every run, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
@@ -147,6 +165,31 @@ pub(crate) struct LabSweep {
     /// Write the plots as one SVG image to this file
     #[arg(long, value_name = "FILE.svg", help_heading = OUTPUT)]
     pub(crate) plot: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LabCompare {
+    /// The safety mechanism to switch off
+    #[arg(long, value_parser = mechanism_parser(), value_name = "MECHANISM")]
+    pub(crate) without: Option<Mechanism>,
+    /// Scenario file to run [default: the mechanism's built-in scenario, which provokes its failure]
+    #[arg(long, requires = "without", value_name = "FILE", value_parser = scenario_file_parser())]
+    pub(crate) scenario: Option<PathBuf>,
+    /// Replace a setting of the scenario, such as nodes=5 or node_round_trip_ms=40. May be repeated
+    #[arg(long = "set", requires = "without", value_name = "NAME=VALUE")]
+    pub(crate) overrides: Vec<Override>,
+    /// Seed of both runs
+    #[arg(long, requires = "without", default_value_t = 1, value_name = "N")]
+    pub(crate) seed: u64,
+    /// Compare COUNT consecutive seeds starting at --seed, and show the first one that fails
+    #[arg(long, requires = "without", value_name = "COUNT")]
+    pub(crate) seeds: Option<NonZeroU32>,
+    /// Write an HTML report with space-time diagrams of both runs to this file
+    #[arg(long = "output", short = 'o', requires = "without", value_name = "FILE.html", help_heading = OUTPUT)]
+    pub(crate) report: Option<PathBuf>,
+    /// Print the mechanism's built-in scenario instead of running it
+    #[arg(long, requires = "without", conflicts_with_all = ["scenario", "overrides", "seed", "seeds", "report"], help_heading = OUTPUT)]
+    pub(crate) print_scenario: bool,
 }
 
 impl LabOutputs {
@@ -191,16 +234,22 @@ pub(crate) struct LabSim {
     #[arg(long, value_parser = parse_node_count, value_name = "1-5")]
     pub(crate) nodes: Option<NodeId>,
     /// End the run with a disaster in one Region, and check the recovery from it. Needs at least two Regions
-    #[arg(long, conflicts_with = "scenario", value_name = "log-loss|region-loss")]
+    #[arg(long, conflicts_with = "scenario", value_name = "log-loss|region-loss", help_heading = FAULTS)]
     pub(crate) disaster: Option<keyrum_sim::Disaster>,
+    /// Switch off these safety mechanisms, which `keyrum lab compare` lists
+    #[arg(long, value_parser = mechanism_parser(), value_delimiter = ',', hide_possible_values = true, conflicts_with = "disaster", value_name = "MECHANISM,...", help_heading = FAULTS)]
+    pub(crate) without: Vec<Mechanism>,
+    /// Add the details for this mechanism's space-time diagram to the history. `keyrum lab compare` passes it.
+    #[arg(long, hide = true, requires = "history", value_name = "MECHANISM")]
+    pub(crate) space_time: Option<Mechanism>,
     /// Write the simulation's trace to this file, or to standard output with `-`
     #[arg(long, value_name = "FILE|-", help_heading = OUTPUT)]
     pub(crate) trace: Option<PathBuf>,
     /// Inject only the faults with these numbers from the seed's fault plan, or no faults with `none`
-    #[arg(long, value_parser = parse_fault_numbers, conflicts_with = "seeds", value_name = "N,N,...|none")]
+    #[arg(long, value_parser = parse_fault_numbers, conflicts_with = "seeds", value_name = "N,N,...|none", help_heading = FAULTS)]
     pub(crate) faults: Option<BTreeSet<usize>>,
     /// If the run fails, shrink its fault plan to a small set of faults that still reproduces the failure
-    #[arg(long, conflicts_with_all = ["seeds", "trace", "history", "report"])]
+    #[arg(long, conflicts_with_all = ["seeds", "trace", "history", "report"], help_heading = FAULTS)]
     pub(crate) shorten: bool,
     #[command(flatten)]
     pub(crate) outputs: LabOutputs,
@@ -222,6 +271,10 @@ fn scenario_file_parser() -> impl TypedValueParser<Value = PathBuf> {
             file
         }
     })
+}
+
+fn mechanism_parser() -> impl TypedValueParser<Value = Mechanism> {
+    PossibleValuesParser::new(Mechanism::ALL.map(Mechanism::name)).try_map(|name| name.parse())
 }
 
 fn parse_minutes(text: &str) -> Result<f64, String> {

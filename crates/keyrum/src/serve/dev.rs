@@ -59,10 +59,8 @@ use crate::{Failure, cli};
 /// Runs the cluster until it receives a signal or a stop request, or until its command exits.
 pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
-    let world = World {
-        tasks,
-        ..World::real()
-    };
+    let mut world = World::real();
+    world.tasks = tasks;
     check_stdin_flags(&args)?;
     let layout = Layout::resolve(&args)?;
     let scripts = InitScripts::find(&args.init)?;

@@ -104,10 +104,8 @@ impl NodeSetup {
         if args.supervised {
             resume_on_parent_death();
         }
-        let mut world = World {
-            tasks,
-            ..World::real()
-        };
+        let mut world = World::real();
+        world.tasks = tasks;
         let supervisor_keys = if args.supervised {
             Some(unlock::read_supervisor_keys()?)
         } else {

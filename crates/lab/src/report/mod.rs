@@ -1,4 +1,4 @@
-//! Generates the HTML reports of runs and sweeps. `keyrum-explorer` builds its report from the same parts.
+//! Generates the HTML reports of runs, sweeps and comparisons. `keyrum-explorer` builds its report from the same parts.
 //!
 //! Each report is a single file that loads no external resources, because reports are emailed, archived with failed
 //! runs and opened years later. Trade-off: a report cannot use custom fonts, and a run with a million requests would
@@ -15,8 +15,10 @@
 //! `tests/report` opens reports in Chromium through the DevTools protocol. It checks console errors, network requests,
 //! layout, rendered pixels, and keyboard and mouse input.
 
+pub mod comparison;
 pub mod plot;
 mod sections;
+mod space_time;
 pub mod sweep;
 #[cfg(test)]
 mod tests;
@@ -35,6 +37,7 @@ use ring::digest::{SHA256, digest};
 pub use self::sections::verdict_line;
 pub use self::text::Html;
 use self::text::escape_for_script;
+pub(crate) use self::text::truncate;
 use crate::experiment::Experiment;
 
 const PAGE: &str = include_str!("page.html");
@@ -44,6 +47,7 @@ static STYLE: LazyLock<String> = LazyLock::new(|| {
         COLOURS,
         include_str!("page.css"),
         include_str!("player.css"),
+        include_str!("space_time.css"),
     ]
     .concat()
 });

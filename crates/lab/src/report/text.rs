@@ -82,7 +82,7 @@ pub(super) fn count(value: usize, singular: &str, plural: &str) -> String {
 }
 
 /// Returns the first `chars_max` characters of a text, followed by an ellipsis if the text is longer.
-pub(super) fn truncate(text: &str, chars_max: usize) -> String {
+pub(crate) fn truncate(text: &str, chars_max: usize) -> String {
     match text.char_indices().nth(chars_max) {
         None => text.to_owned(),
         Some((end, _)) => format!("{}…", &text[..end]),

@@ -23,14 +23,15 @@ mod planner;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod without;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_node::topology::link::LinkPlan;
-use keyrum_types::text;
+use keyrum_types::{Mechanism, text};
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 use toml::Spanned;
@@ -52,6 +53,7 @@ pub use keyrum_peers::faults::{Direction, Rate};
 pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
+use without::Without;
 pub use workloads::{ReadersTable, WorkloadTable};
 
 /// The allowed duration of a run, in minutes.
@@ -81,6 +83,10 @@ pub struct Scenario {
     /// The Regions and nodes of the cluster. Default: three Regions of three nodes.
     #[serde(default)]
     pub topology: Topology,
+    /// The safety mechanisms to switch off, such as `["read-index"]`, or `"none"`. Only a simulation can run without
+    /// one. Default: none.
+    #[serde(default)]
+    without: Option<Spanned<Without>>,
     /// Latency and packet loss between pairs of Regions for the whole run, each in a `[[link]]` table.
     #[serde(default, rename = "link")]
     links: Vec<Spanned<LinkPlan>>,
@@ -452,6 +458,14 @@ impl Scenario {
         *self.minutes.get_ref()
     }
 
+    /// Returns the safety mechanisms that the scenario switches off.
+    pub fn without(&self) -> BTreeSet<Mechanism> {
+        let without = self.without.as_ref();
+        without
+            .map(|without| without.get_ref().0.clone())
+            .unwrap_or_default()
+    }
+
     /// Returns the faults of the `[[fault]]` tables.
     pub fn faults(&self) -> impl Iterator<Item = &FaultPlan> {
         self.faults.iter().map(Spanned::get_ref)
@@ -479,6 +493,10 @@ impl Scenario {
             let (min, max) = (MINUTES.start(), MINUTES.end());
             let message = format!("`minutes` must be from {min} to {max}");
             return Err((self.minutes.span().start, message));
+        }
+        if let Some(without) = &self.without {
+            let checked = without.get_ref().check(execution_mode);
+            checked.map_err(|message| (without.span().start, message))?;
         }
         self.topology.check(execution_mode)?;
         if let Some(random) = &self.random {

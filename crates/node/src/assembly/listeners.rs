@@ -45,18 +45,15 @@ pub(super) async fn wait_for_ports(addresses: &[SocketAddr]) {
 
 /// Returns the `World` for connections to peers. A node with its own loopback address connects from that address.
 pub(super) fn peers_world(world: &World, record: &NodeRecord) -> World {
-    match record.address {
-        Address::Ip(IpAddr::V4(own_ip))
-            if own_ip.is_loopback() && own_ip != Ipv4Addr::LOCALHOST =>
-        {
-            World {
-                network: keyrum_runtime::network_with_source_addr(own_ip),
-                ..world.clone()
-            }
-        }
-        // Between hosts, the kernel's routing selects the source address.
-        _ => world.clone(),
+    let mut world = world.clone();
+    // Between hosts, the kernel's routing selects the source address.
+    if let Address::Ip(IpAddr::V4(own_ip)) = record.address
+        && own_ip.is_loopback()
+        && own_ip != Ipv4Addr::LOCALHOST
+    {
+        world.network = keyrum_runtime::network_with_source_addr(own_ip);
     }
+    world
 }
 
 /// Fails if the node's listen address does not belong to this host.
@@ -75,13 +72,9 @@ pub(super) fn check_address(node: &NodeName, record: &NodeRecord) -> Result<(), 
 
 /// Returns the `World` for the listener of the KMS API, whose network applies any injected client faults.
 pub(super) fn clients_world(world: &World, faults: Option<&Arc<Faults>>) -> World {
-    let network = world.network.clone();
-    let network = match faults {
-        None => network,
-        Some(faults) => faults.for_clients(network),
-    };
-    World {
-        network,
-        ..world.clone()
+    let mut world = world.clone();
+    if let Some(faults) = faults {
+        world.network = faults.for_clients(world.network);
     }
+    world
 }

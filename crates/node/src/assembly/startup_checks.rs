@@ -129,7 +129,8 @@ async fn open(blueprint: &Blueprint) -> Result<Store, NodeError> {
             Arc::clone(&blueprint.storage),
             Arc::clone(&blueprint.start_record),
         );
-        let config = blueprint.store.clone();
+        let mut config = blueprint.store.clone();
+        config.switches = blueprint.world.switches();
         let open_store = move || {
             let store = Store::open(storage.disk.clone(), &storage.path, config)?;
             // This must be recorded before the node can vote.

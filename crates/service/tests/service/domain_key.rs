@@ -85,10 +85,8 @@ async fn wait_until(group: &Group, done: impl Fn(&State) -> bool) {
 /// resealed; and one version number that is used for two secrets, one of which would be lost.
 #[tokio::test(start_paused = true)]
 async fn material_sealed_under_a_just_retired_version_is_resealed() {
-    let world = World {
-        blocking: Blocking::Inline,
-        ..World::real()
-    };
+    let mut world = World::real();
+    world.blocking = Blocking::Inline;
     let group = one_node(&world).await;
     assert!(group.raise_feature_level().await);
     let domain_key_store = Arc::new(MemoryDomainKeyStore::from_keyring(&keyring()));

@@ -51,11 +51,9 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let clock = Arc::new(ManualClock(1_700_000_000_000.into()));
-        let world = World {
-            clock: clock.clone(),
-            blocking: Blocking::Inline,
-            ..World::real()
-        };
+        let mut world = World::real();
+        world.clock = clock.clone();
+        world.blocking = Blocking::Inline;
         let group = one_node(&world).await;
         let keyring = DomainKeyring::from_bytes(Zeroizing::new([5; 32]));
         let service = Service::new(group, keyring, world, Settings::default());

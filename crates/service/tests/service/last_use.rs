@@ -58,10 +58,8 @@ async fn last_usage(service: &Service, key: &str) -> GetKeyLastUsageOutput {
 /// used, and a dry run or failed request that counts as a use.
 #[tokio::test(start_paused = true)]
 async fn key_uses_are_committed_in_one_batch() {
-    let world = World {
-        blocking: Blocking::Inline,
-        ..World::real()
-    };
+    let mut world = World::real();
+    world.blocking = Blocking::Inline;
     let group = one_node(&world).await;
     // Raise the feature level here, because the clock task would otherwise add that log entry later.
     assert!(group.raise_feature_level().await);

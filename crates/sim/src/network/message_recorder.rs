@@ -3,13 +3,16 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
-use keyrum_consensus as consensus;
+use keyrum_consensus::{self as consensus, RpcTopic};
 use keyrum_lab::animation::{Animation, MessageKind, Messages, Role};
+use keyrum_lab::space_time::Arrow;
 use keyrum_peers::RpcKind;
 use keyrum_runtime::lock;
 
+use super::arrow_recorder::{ArrowRecorder, Frame};
 use crate::cluster;
 use crate::cluster::NodeLocation;
 use crate::node::NodeProcess;
@@ -24,7 +27,7 @@ const HEADER_BYTES: usize = 13;
 const LENGTH_BYTES: usize = 4;
 
 /// One direction of a connection: the sender's and the receiver's address.
-type Direction = (SocketAddr, SocketAddr);
+pub(super) type Direction = (SocketAddr, SocketAddr);
 
 /// Records the messages and roles of a run. It does nothing until it is enabled.
 #[derive(Default)]
@@ -42,6 +45,7 @@ struct RecordedTraffic {
     sample_every: usize,
     samples: Vec<RecordedMessage>,
     connections: HashMap<Direction, InFlight>,
+    arrows: Option<ArrowRecorder>,
 }
 
 /// One recorded message. `from` and `to` are indexes of hosts, and `took_ms` is `None` until the message has been read.
@@ -59,14 +63,16 @@ struct InFlight {
     frames: FrameParser,
     sent_bytes: u64,
     read_bytes: u64,
-    /// For each unread message, the stream offset at which it ends, and its number.
-    unread: VecDeque<(u64, usize)>,
+    /// For each unread message, the stream offset at which it ends, its number, and the numbers of its arrows.
+    unread: VecDeque<(u64, usize, Range<usize>)>,
 }
 
 impl MessageRecorder {
-    pub(crate) fn enable(&self) {
+    /// Starts the recording. With `topics`, also records the arrows of a space-time diagram.
+    pub(crate) fn enable(&self, topics: Option<&'static [RpcTopic]>) {
         *lock(&self.0) = Some(RecordedTraffic {
             sample_every: 1,
+            arrows: topics.map(ArrowRecorder::new),
             ..RecordedTraffic::default()
         });
     }
@@ -107,9 +113,17 @@ impl MessageRecorder {
                 MessageKind::Response
             };
             in_flight.sent_bytes += bytes.len() as u64;
+            let frames = std::mem::take(&mut in_flight.frames.complete);
+            let arrows = match &mut traffic.arrows {
+                None => 0..0,
+                Some(arrows) if between_nodes => {
+                    arrows.record_frames(at_ms, [from, to], direction, &frames)
+                }
+                Some(arrows) => arrows.record_http(at_ms, [from, to], direction, bytes),
+            };
             in_flight
                 .unread
-                .push_back((in_flight.sent_bytes, traffic.sent));
+                .push_back((in_flight.sent_bytes, traffic.sent, arrows));
             traffic.add_message(at_ms, from, to, kind);
         });
     }
@@ -122,12 +136,15 @@ impl MessageRecorder {
                 return;
             };
             in_flight.read_bytes += bytes as u64;
-            while let Some((end, number)) = in_flight.unread.front()
+            while let Some((end, number, arrows)) = in_flight.unread.front()
                 && *end <= in_flight.read_bytes
             {
                 if number.is_multiple_of(traffic.sample_every) {
                     let message = &mut traffic.samples[number / traffic.sample_every];
                     message.took_ms = Some(at_ms.saturating_sub(message.at_ms));
+                }
+                if let Some(recorder) = &mut traffic.arrows {
+                    recorder.record_arrival(at_ms, arrows.clone());
                 }
                 in_flight.unread.pop_front();
             }
@@ -152,9 +169,9 @@ impl MessageRecorder {
 
     /// Ends the recording and returns its data in the report's compact form. A send time is relative to the previous
     /// message, and a transit time of -1 marks a message that was never read.
-    pub(crate) fn take(&self) -> Animation {
+    pub(crate) fn take(&self) -> (Animation, Vec<Arrow>) {
         let Some(traffic) = lock(&self.0).take() else {
-            return Animation::default();
+            return Default::default();
         };
         let mut messages = Messages::default();
         let mut previous = 0;
@@ -167,7 +184,7 @@ impl MessageRecorder {
             messages.to.push(message.to);
             messages.kinds.push(message.kind);
         }
-        Animation {
+        let animation = Animation {
             hosts: traffic
                 .hosts
                 .iter()
@@ -176,7 +193,14 @@ impl MessageRecorder {
             roles: traffic.roles,
             sampling_interval: traffic.sample_every,
             messages,
-        }
+        };
+        (
+            animation,
+            traffic
+                .arrows
+                .map(ArrowRecorder::finish)
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -235,6 +259,10 @@ struct FrameParser {
     /// The number of bytes of the current frame that have not been written yet.
     remaining_bytes: usize,
     last_kind: Option<MessageKind>,
+    /// The frame whose body is being written.
+    current: Option<Frame>,
+    /// The frames that the last write completed.
+    complete: Vec<Frame>,
 }
 
 impl FrameParser {
@@ -243,9 +271,13 @@ impl FrameParser {
     fn classify(&mut self, mut bytes: &[u8]) -> MessageKind {
         let mut first_kind = None;
         while !bytes.is_empty() {
-            // Skip the rest of the current frame, and then collect the next frame's header.
+            // Take the rest of the current frame, and then collect the next frame's header.
             let skipped = self.remaining_bytes.min(bytes.len());
+            if let Some(frame) = &mut self.current {
+                frame.body.extend_from_slice(&bytes[..skipped]);
+            }
             (self.remaining_bytes, bytes) = (self.remaining_bytes - skipped, &bytes[skipped..]);
+            self.finish_frame();
             let header_bytes = if self.has_handshake {
                 HEADER_BYTES
             } else {
@@ -260,7 +292,16 @@ impl FrameParser {
                 let length = length.fold(0, |all, byte| all << 8 | usize::from(*byte));
                 self.remaining_bytes = (LENGTH_BYTES + length).saturating_sub(header_bytes);
                 if self.has_handshake {
-                    first_kind.get_or_insert(classify_kind(self.header[header_bytes - 1]));
+                    let kind = self.header[header_bytes - 1];
+                    first_kind.get_or_insert(classify_kind(kind));
+                    let number = self.header[LENGTH_BYTES..header_bytes - 1].try_into();
+                    let number = u64::from_be_bytes(number.expect("the number has 8 bytes"));
+                    self.current = Some(Frame {
+                        number,
+                        kind,
+                        body: Vec::new(),
+                    });
+                    self.finish_frame();
                 }
                 self.has_handshake = true;
                 self.header.clear();
@@ -268,6 +309,12 @@ impl FrameParser {
         }
         self.last_kind = first_kind.or(self.last_kind);
         self.last_kind.unwrap_or(MessageKind::OtherRequest)
+    }
+
+    /// Moves the current frame to `complete` if all of it has been written.
+    fn finish_frame(&mut self) {
+        let is_complete = self.remaining_bytes == 0;
+        self.complete.extend(self.current.take_if(|_| is_complete));
     }
 }
 
@@ -309,8 +356,8 @@ mod tests {
         };
         // Nothing is recorded before `enable`.
         send(1, b"not noted");
-        assert!(recorder.take().is_empty());
-        recorder.enable();
+        assert!(recorder.take().0.is_empty());
+        recorder.enable(None);
         // Send four messages: the handshake, a vote in two writes, and two frames in one write.
         let (append_kind, vote_kind, deliver_kind) = (1, 2, 13);
         let handshake = [0, 0, 0, 2, 7, 7];
@@ -335,7 +382,7 @@ mod tests {
             messages,
             sampling_interval: each,
             ..
-        } = recorder.take();
+        } = recorder.take().0;
         assert_eq!(hosts, ["us-east-1/1", "eu-west-1/2"]);
         assert_eq!(
             (each, &messages.since_previous_ms[..]),
@@ -350,7 +397,7 @@ mod tests {
     #[test]
     fn a_long_run_is_sampled_evenly() {
         let recorder = MessageRecorder::default();
-        recorder.enable();
+        recorder.enable(None);
         let direction = ["10.0.0.1:9", "10.0.0.2:80"].map(|addr| addr.parse().unwrap());
         let direction = (direction[0], direction[1]);
         let count = 2 * MESSAGES_MAX as u64 + 10;
@@ -362,7 +409,7 @@ mod tests {
             sampling_interval: each,
             messages,
             ..
-        } = recorder.take();
+        } = recorder.take().0;
         // The limit was reached twice, so the sampling interval has doubled twice.
         assert_eq!(each, 4);
         assert_eq!(

@@ -13,7 +13,7 @@ use keyrum_crypto::RegionKey;
 use keyrum_endpoint::EndpointSettings;
 use keyrum_node::assembly::{Blueprint, NodeError, StartRecord, Storage};
 use keyrum_peers::{Links, NodeName};
-use keyrum_runtime::{Blocking, Tasks, World};
+use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::Options;
 use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Settings};
@@ -118,7 +118,7 @@ impl Machine {
         })
     }
 
-    /// Returns the clock, entropy, network and disk latency for one start of the node's process.
+    /// Returns the clock, entropy, network, disk latency and switches for one start of the node's process.
     fn world(&self, boot: u64) -> World {
         let (seed, host) = (self.cluster.seed, self.location.host());
         let network = SimNetwork {
@@ -126,13 +126,13 @@ impl Machine {
             shared: self.cluster.network.clone(),
             time: self.cluster.time.clone(),
         };
-        World {
-            clock: Arc::new(self.clock.clone()),
-            entropy: Arc::new(SeededEntropy::new(seed, &format!("{host} boot {boot}"))),
-            network: Arc::new(network),
-            blocking: Blocking::Slowed(self.disk_latency),
-            tasks: Tasks::single_pool(),
-        }
+        World::simulated(
+            Arc::new(self.clock.clone()),
+            Arc::new(SeededEntropy::new(seed, &format!("{host} boot {boot}"))),
+            Arc::new(network),
+            Blocking::Slowed(self.disk_latency),
+            self.cluster.switched_off.switches(self.location),
+        )
     }
 
     fn group_config(&self) -> GroupConfig {

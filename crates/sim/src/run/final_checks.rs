@@ -289,6 +289,11 @@ impl Run {
                     .map(|gap| gap.message),
             );
         }
+        let unexercised = experiment.without.iter().filter(|(_, skips)| **skips == 0);
+        experiment.gaps.extend(unexercised.map(|(mechanism, _)| {
+            format!("the mechanism {mechanism} was switched off, but never had an occasion to act")
+        }));
+        verdict.without.clone_from(&experiment.without);
         verdict.findings = self.findings;
         verdict.figures = self.metrics;
         verdict.healed_after_ms = experiment

@@ -131,8 +131,8 @@ impl Run {
 
     /// Checks the cut and fires the triggers of multi-Region events. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
-        channels::check_cut(&self.consistent_cut())?;
-        families::check_cut(&self.family_members())?;
+        let checked = channels::check_cut(&self.consistent_cut())
+            .and_then(|()| families::check_cut(&self.family_members()));
         self.metrics.cuts += 1;
         self.record_family_members();
         let script_awaits_event = self
@@ -143,7 +143,7 @@ impl Run {
             self.fire(&self.family_events());
         }
         self.trigger_planted_bug();
-        Ok(())
+        checked
     }
 
     /// Returns the moves and rotations in progress, and the last step that each move completed.

@@ -202,7 +202,13 @@ impl Run {
             .fault_indexes
             .clone_from(&recording.fault_indexes);
         let mut experiment = recording.into_experiment();
-        experiment.animation = self.network.message_recorder.take();
+        let messages;
+        (experiment.animation, messages) = self.network.message_recorder.take();
+        experiment.space_time = self
+            .node_observer
+            .take()
+            .map(|observer| observer.finish(messages));
+        experiment.without = self.switched_off.skip_counts();
         experiment.regions = (0..self.monitors.len())
             .map(|region| RegionMembers {
                 name: cluster::region(region).to_string(),

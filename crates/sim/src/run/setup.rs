@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use keyrum_lab::formatting::millis;
 use keyrum_lab::history_checks::LEFT_BEHIND;
+use keyrum_lab::mechanisms;
 use keyrum_lab::runner::left_behind;
 use keyrum_lab::scenario::{
     ExecutionMode, FaultKind, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
@@ -33,14 +34,15 @@ use keyrum_lab::workload::recorder::Recorder;
 use keyrum_lab::workload::{
     ClientHost, ClientProgress, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind,
 };
-use keyrum_runtime::{Blocking, Tasks, World};
+use keyrum_runtime::{Blocking, World};
 use keyrum_store::SimDisk;
-use keyrum_types::NodeId;
+use keyrum_types::{Mechanism, NodeId, Switches};
 use tokio::time::sleep;
 
 use super::inject::find_leader;
 use super::membership::ChangeQueue;
 use super::multi_region::RegionMonitor;
+use super::node_observer::NodeObserver;
 use super::recording::Recording;
 use super::script::ActiveScript;
 use super::{FaultAction, Run, STEP_MS, membership};
@@ -56,6 +58,7 @@ use crate::network::{SharedNetwork, SimNetwork};
 use crate::node::{ClusterContext, Machine};
 use crate::operator::{self, Operator};
 use crate::plant::PlantedBug;
+use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
 use crate::{CLIENT_HOSTS, client_host, cluster};
 
@@ -76,6 +79,9 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) minutes: f64,
     pub(crate) time: &'r SimTime,
     pub(crate) trace: &'r Trace,
+    pub(crate) without: &'r BTreeSet<Mechanism>,
+    /// The mechanism for whose space-time diagram details are recorded.
+    pub(crate) space_time: Option<Mechanism>,
     pub(crate) planted_bug: Option<PlantedBug>,
     /// The numbers of the planned faults to inject, or `None` for all of them.
     pub(crate) faults: Option<&'r BTreeSet<usize>>,
@@ -133,6 +139,8 @@ impl Run {
             key_stores: cluster.key_stores,
             certificates: cluster.certificates,
             rng,
+            switched_off: cluster.switched_off,
+            node_observer: setup.space_time.map(|_| NodeObserver::default()),
             planted_bug: setup.planted_bug,
             next_planted_bug_ms: RANDOM_FROM_MS,
             down: BTreeMap::new(),
@@ -174,8 +182,10 @@ impl RunSetup<'_> {
         let random_snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
         let configured_snapshot_every =
             scenario.and_then(|scenario| scenario.topology.snapshot_every());
+        let script_begins = scenario.and_then(Scenario::script).map(|_| SCRIPT_BEGINS);
         ClusterContext {
             seed,
+            switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
             roster: Roster::new(self.regions, self.nodes),
             initial_nodes: self.nodes,
             timing: scenario
@@ -194,17 +204,17 @@ impl RunSetup<'_> {
 
     /// Returns the clock, entropy and network of a host that runs no node.
     fn world(&self, network: &Arc<SharedNetwork>, host: &str) -> World {
-        World {
-            clock: Arc::new(SimClock::new(self.time.clone())),
-            entropy: Arc::new(SeededEntropy::new(self.seed, host)),
-            network: Arc::new(SimNetwork {
+        World::simulated(
+            Arc::new(SimClock::new(self.time.clone())),
+            Arc::new(SeededEntropy::new(self.seed, host)),
+            Arc::new(SimNetwork {
                 host: host.into(),
                 shared: network.clone(),
                 time: self.time.clone(),
             }),
-            blocking: Blocking::Inline,
-            tasks: Tasks::single_pool(),
-        }
+            Blocking::Inline,
+            Switches::NONE,
+        )
     }
 
     fn has_key_stores(&self) -> bool {
@@ -295,7 +305,10 @@ impl RunSetup<'_> {
             .uses_tls
             .store(certificates.is_some(), Ordering::Relaxed);
         if self.records_messages && certificates.is_none() {
-            network.message_recorder.enable();
+            let topics = self
+                .space_time
+                .map(|mechanism| mechanisms::profile(mechanism).topics);
+            network.message_recorder.enable(topics);
         }
         certificates
     }

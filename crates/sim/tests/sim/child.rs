@@ -11,6 +11,7 @@ use keyrum_lab::history_checks::export;
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_sim::plant::PlantedBug;
 use keyrum_sim::{SimOptions, Verdict, record, run};
+use keyrum_types::Mechanism;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -30,6 +31,8 @@ pub(crate) struct Run {
     pub(crate) minutes: f64,
     pub(crate) nodes: u64,
     pub(crate) scenario: Option<PathBuf>,
+    /// The safety mechanism to switch off.
+    pub(crate) without: Option<Mechanism>,
     /// The name of a planted bug, a deliberate defect, to enable.
     pub(crate) plant: Option<String>,
     /// Whether to omit the planted bug named in `plant`, while keeping the faults that provoke it.
@@ -71,6 +74,7 @@ fn simulate() {
         minutes: request.minutes,
         nodes: request.nodes,
         faults: request.faults,
+        without: request.without.into_iter().collect(),
         disaster: request.disaster.map(|name| name.parse().unwrap()),
         trace: is_traced.then(|| Box::new(create("trace")) as _),
         planted_bug: request

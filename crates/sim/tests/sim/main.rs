@@ -4,6 +4,7 @@ mod child;
 mod disasters;
 mod generated;
 mod independent_checker;
+mod mechanisms;
 mod networks;
 mod planted;
 mod results;

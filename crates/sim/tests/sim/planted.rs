@@ -16,31 +16,21 @@ use crate::{ALL_FAULTS, independent_checker};
 const BUG_FILTER_VARIABLE: &str = "KEYRUM_LAB_PLANT";
 
 /// The maximum number of seeds that a search without a scenario may need.
-const SEEDS_MAX: u64 = 200;
+pub(crate) const SEEDS_MAX: u64 = 200;
 
 /// The maximum number of seeds that a bug's own scenario may need. Most scenarios trigger their bug with every seed,
 /// but a few depend on a race.
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 30] = [
-    ("acknowledge-before-sync", "replicas-agree"),
-    ("vote-not-synced", "ballots"),
-    ("read-without-read-index", "linearizable"),
+const EXPECTED_CHECKS: [(&str, &str); 20] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
-    ("authorize-before-decide", "authorization-order"),
     ("digest-skipped", "replicas-agree"),
     ("lying-disks", "run"),
     ("forgetful-node", "ballots"),
     ("hash-map-in-state", "replicas-agree"),
-    ("message-taken-twice", "channels"),
-    ("epoch-ignored", "families"),
-    ("step-up-before-step-down", "families"),
-    ("rotate-unconfirmed", "families"),
     ("claimed-delivery", "channels"),
-    ("candidate-at-once", "linearizable"),
-    ("leader-stays", "served"),
     ("integrity-unchecked", "key-stores"),
     ("leaving-store-serves", "key-stores"),
     ("external-key-shared", "key-stores"),
@@ -57,28 +47,17 @@ const EXPECTED_CHECKS: [(&str, &str); 30] = [
 ];
 
 /// The bugs that a search without a scenario must find too.
-const FOUND_AT_RANDOM: [&str; 13] = [
-    "acknowledge-before-sync",
-    "vote-not-synced",
-    "read-without-read-index",
-    "authorize-before-decide",
+const FOUND_AT_RANDOM: [&str; 6] = [
     "digest-skipped",
     "lying-disks",
     "forgetful-node",
     "hash-map-in-state",
-    "message-taken-twice",
-    "step-up-before-step-down",
-    "rotate-unconfirmed",
     "claimed-delivery",
     "snapshots-stop",
 ];
 
 /// The bugs that show in the responses to clients, and not only in the nodes' internal state.
-const SEEN_BY_CLIENTS: [&str; 3] = [
-    "read-without-read-index",
-    "leader-restored",
-    "candidate-at-once",
-];
+const SEEN_BY_CLIENTS: [&str; 1] = ["leader-restored"];
 
 /// The bugs that only one specific fault triggers, each with the random fault kinds that are equivalent to that fault.
 const NEEDS_ITS_FAULT: [(&str, &[&str]); 5] = [
@@ -210,7 +189,7 @@ fn find_every_third(first: usize) {
 
 /// Catches default faults and workloads that have become too weak to find a bug. Prints the first seed that finds each.
 #[test]
-#[ignore = "up to 200 runs for each bug: about ten minutes"]
+#[ignore = "up to 200 runs for each bug: some minutes"]
 fn sweep() {
     let bug_filter = std::env::var(BUG_FILTER_VARIABLE).ok();
     let mut missed = Vec::new();

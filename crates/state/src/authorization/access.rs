@@ -18,7 +18,7 @@ use keyrum_authz::{
     DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester,
     ResourceSide, locks_out, service_of,
 };
-use keyrum_types::planted::{self, Bug};
+use keyrum_types::Mechanism;
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
 
 use crate::authorization::condition_keys::{
@@ -360,11 +360,13 @@ impl<'s> Call<'s> {
 
     /// Looks up a key, and authorizes the command's action on it.
     pub(crate) fn permit_key(&self, key: KeyRef) -> Result<Permitted<'s>, Refusal> {
-        // A planted bug, which only tests enable: the policies are not evaluated at the command's position in the log.
-        if planted::is(Bug::AuthorizeBeforeDecide) {
-            return permit_key_by_account(self.state, self.caller, key, self.action());
+        let (state, action) = (self.state, self.action());
+        match permit_key(state, self.caller, key, action, self.command) {
+            Err(Refusal::NotAuthorized(_)) if state.switches.skips(Mechanism::LogAuthorization) => {
+                permit_key_by_account(state, self.caller, key, action)
+            }
+            permitted => permitted,
         }
-        permit_key(self.state, self.caller, key, self.action(), self.command)
     }
 
     /// Looks up a key, and authorizes the command's action on it by policies alone.

@@ -16,8 +16,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keyrum_types::Mechanism;
 use keyrum_types::Region;
-use keyrum_types::planted::{self, Bug};
 
 use crate::messaging::outbox::put_channel;
 use crate::records::family::Message;
@@ -51,7 +51,7 @@ pub(crate) fn deliver(
     }
     let mut events = Vec::new();
     for (number, message) in messages {
-        if *number <= cursor && !planted::is(Bug::MessageTakenTwice) {
+        if *number <= cursor && !state.switches.skips(Mechanism::ExactlyOnce) {
             continue;
         }
         cursor = *number;

@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyrum_types::Mechanism;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, MaterialId, MultiRegionRole, Origin, Region, UnixMillis};
 
@@ -279,7 +280,7 @@ fn decide_move_request(
         }
     });
     match allowed {
-        Ok(mut family) if planted::is(Bug::StepUpBeforeStepDown) => {
+        Ok(mut family) if state.switches.skips(Mechanism::StepDownFirst) => {
             family.primary = state.region().clone();
             family_changed(
                 key_ref,
@@ -376,7 +377,7 @@ fn receive_record(
             let imports_event = imports::event_if_changed(state, record.key, imports, awaited);
             std::iter::once(creation).chain(imports_event).collect()
         }
-        Some((_, family)) if !is_newer(record, family) => Vec::new(),
+        Some((_, family)) if !is_newer(state, record, family) => Vec::new(),
         Some((key, family)) => apply_record(
             state,
             key,
@@ -390,9 +391,9 @@ fn receive_record(
 }
 
 /// Returns whether a record is newer than this Region's copy of the family.
-fn is_newer(record: &FamilyRecord, family: &Family) -> bool {
+fn is_newer(state: &State, record: &FamilyRecord, family: &Family) -> bool {
     record.stamp > family.stamp
-        || planted::is(Bug::EpochIgnored) && record.stamp.epoch != family.stamp.epoch
+        || record.stamp.epoch != family.stamp.epoch && state.switches.skips(Mechanism::Epochs)
 }
 
 /// Returns whether an unrelated key in this Region has the family's key ID, which can happen when callers choose IDs.

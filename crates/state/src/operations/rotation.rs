@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_types::{KeySpec, KeyState, Origin, RotationDays, RotationKind, UnixMillis};
+use keyrum_types::{KeySpec, KeyState, Mechanism, Origin, RotationDays, RotationKind, UnixMillis};
 
 use crate::authorization::access::Permitted;
 use crate::operations::import;
@@ -153,8 +153,9 @@ fn start_rotation(
     kind: RotationKind,
     next: Option<UnixMillis>,
 ) -> Vec<Event> {
-    let has_replicas = multi_region::has_replicas(state, key.reference());
-    let event = if has_replicas {
+    let waits_for_replicas = multi_region::has_replicas(state, key.reference())
+        && !state.switches.skips(Mechanism::TwoPhaseRotation);
+    let event = if waits_for_replicas {
         Some(Event::KeyRotationStarted {
             key: key.reference(),
             material: material.clone(),
@@ -169,7 +170,7 @@ fn start_rotation(
     let mut events = multi_region::announce_rotation(state, key.reference(), events);
     // This event comes last, because the `FamilyChanged` event of a multi-Region key would restore the previous key
     // state. With replicas, the rotation completes later, and a `Tick` then deletes the expired material.
-    if !has_replicas {
+    if !waits_for_replicas {
         events.extend(import::expire_after_rotation(state, key, material.id, at));
     }
     events

@@ -13,7 +13,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use keyrum_types::LogIndex;
-use keyrum_types::planted::{self, Bug};
+use keyrum_types::Mechanism;
 
 use crate::StoreError;
 use crate::budget::Retention;
@@ -259,8 +259,7 @@ impl Writer {
             }
             Request::Vote(vote) => {
                 self.log.metadata.vote = Some(vote);
-                // A deliberate defect that tests can enable: acknowledge the vote without writing it.
-                if planted::is(Bug::VoteNotSynced) {
+                if self.log.switches.skips(Mechanism::PersistedVote) {
                     lock(&self.shared.view)
                         .metadata
                         .vote

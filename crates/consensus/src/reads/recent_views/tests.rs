@@ -57,8 +57,14 @@ impl Node {
         let store = Store::open(RealDisk::shared(), dir.path(), StoreConfig::default()).unwrap();
         let region = "us-east-1".parse().unwrap();
         let node_id = 1;
-        let (machine, shared) =
-            StateMachine::open(&region, node_id, store, Blocking::Inline).unwrap();
+        let (machine, shared) = StateMachine::open(
+            &region,
+            node_id,
+            store,
+            Blocking::Inline,
+            keyrum_types::Switches::NONE,
+        )
+        .unwrap();
         if let Some(entropy) = entropy {
             let recent_views = RecentViews::new(DELAY, entropy);
             assert!(shared.recent_views.set(recent_views).is_ok());

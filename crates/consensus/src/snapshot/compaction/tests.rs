@@ -105,8 +105,14 @@ async fn an_installed_snapshot_supersedes_a_build() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(RealDisk::shared(), directory.path(), StoreConfig::default()).unwrap();
     let (node, term, leader, installed_index) = (1, 1, 2, 50);
-    let (mut machine, shared) =
-        StateMachine::open(&region(), node, store, Blocking::Threads).unwrap();
+    let (mut machine, shared) = StateMachine::open(
+        &region(),
+        node,
+        store,
+        Blocking::Threads,
+        keyrum_types::Switches::NONE,
+    )
+    .unwrap();
     let mut builder = machine.get_snapshot_builder().await;
     let meta = SnapshotMeta {
         last_log_id: Some(LogId::new(

@@ -140,6 +140,15 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
     for setting in &args.overrides {
         add("--set", Some(setting.to_string()));
     }
+    for mechanism in &args.without {
+        add("--without", Some(mechanism.to_string()));
+    }
+    let history = args.outputs.history.as_ref();
+    add("--history", history.map(|file| file.display().to_string()));
+    add(
+        "--space-time",
+        args.space_time.map(|mechanism| mechanism.to_string()),
+    );
     flags.extend(args.outputs.measure.then(|| "--measure".to_owned()));
     flags
 }

@@ -1,7 +1,8 @@
-//! `keyrum lab`: runs simulations, sweeps and explorations, and writes reports. `keyrum-lab` implements
+//! `keyrum lab`: runs simulations, sweeps, comparisons and explorations, and writes reports. `keyrum-lab` implements
 //! `keyrum lab run`.
 
 mod batch;
+pub(crate) mod compare;
 pub(crate) mod report;
 mod series;
 mod shrink;

@@ -40,6 +40,8 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
         return Err("--disaster needs a Region that survives; use --region-count 2 or 3".into());
     }
     options.disaster = args.disaster;
+    options.without = args.without.iter().copied().collect();
+    options.space_time = args.space_time;
     options.measure = args.outputs.measure;
     Ok(options)
 }

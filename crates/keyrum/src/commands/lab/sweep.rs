@@ -1,15 +1,18 @@
 //! `keyrum lab sweep`: simulates a scenario with every combination of the given settings. Each combination is a *cell*
 //! of the result.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
-use keyrum_lab::formatting::shell_quote;
+use keyrum_lab::formatting::{list, shell_quote};
 use keyrum_lab::outputs::{check_writable, write_output};
 use keyrum_lab::report;
-use keyrum_lab::sweep::{Cell, Sweep};
+use keyrum_lab::scenario::{ExecutionMode, Scenario};
+use keyrum_lab::sweep::{Axis, Cell, Sweep};
 use keyrum_node::output;
 use keyrum_sim::Verdict;
+use keyrum_types::Mechanism;
 
 use super::{batch, sim};
 use crate::Failure;
@@ -23,7 +26,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
         ("--plot", &args.plot),
     ];
     check_writable(&files, Some(&args.file))?;
-    let mut sweep = Sweep::new(&args.vary, &args.overrides)?;
+    let mut sweep = Sweep::new(&axes(args)?, &args.overrides)?;
     sweep.replay = replay_command(args);
     let mut args_by_cell = Vec::new();
     for cell in &mut sweep.cells {
@@ -67,6 +70,25 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
     }))
 }
 
+/// Returns the settings of `--vary`, followed by the one that `--without` stands for. Any other mechanisms that the
+/// scenario switches off stay off in all of its values.
+fn axes(args: &LabSweep) -> Result<Vec<Axis>, Failure> {
+    let mut axes = args.vary.clone();
+    if !args.without.is_empty() {
+        let varied = BTreeSet::from_iter(args.without.iter().copied());
+        let others = &Scenario::load_with(&args.file, ExecutionMode::Simulation, &args.overrides)?
+            .without()
+            - &varied;
+        let value = |mechanism: Option<&Mechanism>| list(others.iter().chain(mechanism));
+        let mechanisms = [None].into_iter().chain(varied.iter().map(Some));
+        axes.push(Axis {
+            name: "without".to_owned(),
+            values: mechanisms.map(value).collect(),
+        });
+    }
+    Ok(axes)
+}
+
 /// Returns the `keyrum lab sim` arguments that run all seeds of one cell.
 fn cell_args(args: &LabSweep, cell: &Cell) -> LabSim {
     LabSim {
@@ -106,6 +128,9 @@ fn replay_command(args: &LabSweep) -> String {
             " --vary {}",
             shell_quote(&format!("{}={}", axis.name, axis.values.join(",")))
         );
+    }
+    for mechanism in &args.without {
+        command += &format!(" --without {mechanism}");
     }
     for setting in &args.overrides {
         command += &format!(" --set {}", shell_quote(&setting.to_string()));

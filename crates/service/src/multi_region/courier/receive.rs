@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use keyrum_consensus::{Delivery, IdentityProgress, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{Channel, Command, Message, Refusal, command, decide};
-use keyrum_types::{Region, SealedMaterial};
+use keyrum_types::{Mechanism, Region, SealedMaterial};
 
 use crate::multi_region::Replication;
 use crate::{Inner, ServiceError};
@@ -80,7 +80,9 @@ impl Replication {
                 return Ok(Receipt::Missing(cursor));
             }
         }
-        messages.retain(|(number, _)| *number > cursor);
+        if !self.world.switches().is_off(Mechanism::ExactlyOnce) {
+            messages.retain(|(number, _)| *number > cursor);
+        }
         let cursor = if self.faults.hold().duration.is_zero() || messages.is_empty() {
             cursor
         } else {

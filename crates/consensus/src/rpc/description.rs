@@ -1,0 +1,160 @@
+//! Describes encoded RPCs in a few words, for the lab's space-time diagrams. A description contains no key material.
+
+use keyrum_peers::{RpcKind, codec};
+use keyrum_state::{Message, Refusal};
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use serde::{Deserialize, Serialize};
+
+use crate::multi_region::wire_types::{Delivery, Receipt};
+use crate::propose::ProposeResponse;
+use crate::raft::format;
+use crate::raft::types::{EncodedProposal, TypeConfig};
+use crate::reads::{ReadRequest, ReadResponse};
+
+/// What an RPC is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RpcTopic {
+    /// An AppendEntries request with entries.
+    Entries,
+    /// An AppendEntries request without entries.
+    Heartbeat,
+    /// A pre-vote.
+    PreVote,
+    /// A RequestVote request.
+    Vote,
+    /// A leader's query whether a node still follows it.
+    LeadershipCheck,
+    /// A command that a follower forwards to its leader.
+    Proposal,
+    /// Messages for another Region.
+    Delivery,
+}
+
+/// Returns the topic and the description of a request, or `None` if it has none of the topics.
+pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)> {
+    let term = || {
+        let request: VoteRequest<TypeConfig> = format::decode(body).ok()?;
+        Some(request.vote.leader_id.term)
+    };
+    match kind {
+        RpcKind::Append => {
+            let request: AppendEntriesRequest<TypeConfig> = format::decode(body).ok()?;
+            let indexes: Vec<_> = request.entries.iter().map(RaftEntry::index).collect();
+            Some(match indexes[..] {
+                [] => (RpcTopic::Heartbeat, "heartbeat".to_owned()),
+                [only] => (RpcTopic::Entries, format!("append entry {only}")),
+                [first, .., last] => (RpcTopic::Entries, format!("append entries {first}–{last}")),
+            })
+        }
+        RpcKind::PreVote => Some((RpcTopic::PreVote, format!("pre-vote for term {}?", term()?))),
+        RpcKind::Vote => Some((RpcTopic::Vote, format!("vote in term {}?", term()?))),
+        RpcKind::ReadIndex => match codec::decode(body).ok()? {
+            ReadRequest::Follows(..) => {
+                Some((RpcTopic::LeadershipCheck, "still leader?".to_owned()))
+            }
+            ReadRequest::Index | ReadRequest::LeaseIndex | ReadRequest::VoteHold => None,
+        },
+        RpcKind::Propose => {
+            let encoded: EncodedProposal = codec::decode(body).ok()?;
+            let proposal = keyrum_state::codec::decode_proposal(&encoded.0).ok()?;
+            let (command, request) = (proposal.command.name(), proposal.request.sequence);
+            Some((
+                RpcTopic::Proposal,
+                format!("forward {command}, request {request}"),
+            ))
+        }
+        RpcKind::Deliver => {
+            let delivery: Delivery = codec::decode(body).ok()?;
+            let describe = |(number, message): &(u64, Message)| {
+                format!("#{number} {}", describe_message(message))
+            };
+            let shown: Vec<_> = delivery.messages.iter().take(2).map(describe).collect();
+            let more = if delivery.messages.len() > shown.len() {
+                ", …"
+            } else {
+                ""
+            };
+            (!shown.is_empty()).then(|| (RpcTopic::Delivery, shown.join(", ") + more))
+        }
+        RpcKind::TransferLeader
+        | RpcKind::SnapshotBegin
+        | RpcKind::SnapshotChunk
+        | RpcKind::SnapshotEnd
+        | RpcKind::Clock
+        | RpcKind::Digest
+        | RpcKind::ChangeMembership
+        | RpcKind::SupportedFeatureLevel
+        | RpcKind::History
+        | RpcKind::DomainKey
+        | RpcKind::LogLoss
+        | RpcKind::Voters
+        | RpcKind::Presence
+        | RpcKind::Identities => None,
+    }
+}
+
+/// Describes the successful response to a request of this topic. An acknowledgment has an empty description.
+pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
+    let yes_or_no = |is_yes| if is_yes { "yes" } else { "no" }.to_owned();
+    Some(match topic {
+        RpcTopic::Entries | RpcTopic::Heartbeat => {
+            match format::decode::<AppendEntriesResponse<TypeConfig>>(body).ok()? {
+                AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
+                    String::new()
+                }
+                AppendEntriesResponse::Conflict => "no: log differs".to_owned(),
+                AppendEntriesResponse::HigherVote(vote) => {
+                    format!("no: in term {}", vote.leader_id.term)
+                }
+            }
+        }
+        RpcTopic::PreVote | RpcTopic::Vote => {
+            let response: VoteResponse<TypeConfig> = format::decode(body).ok()?;
+            yes_or_no(response.vote_granted)
+        }
+        RpcTopic::LeadershipCheck => {
+            let response: ReadResponse = codec::decode(body).ok()?;
+            yes_or_no(response == ReadResponse::Follows(true))
+        }
+        RpcTopic::Proposal => match codec::decode(body).ok()? {
+            ProposeResponse::Applied { index, applied } => match applied.outcome {
+                _ if applied.repeated => format!("entry {index} is a duplicate"),
+                Ok(_) => format!("entry {index} applied"),
+                Err(Refusal::KeyExists { .. }) => format!("entry {index}: key ID is taken"),
+                Err(_) => format!("entry {index} rejected"),
+            },
+            ProposeResponse::NotLeader | ProposeResponse::MutationsStopped { .. } => {
+                "no".to_owned()
+            }
+            ProposeResponse::Unknown => "outcome unknown".to_owned(),
+        },
+        RpcTopic::Delivery => match codec::decode(body).ok()? {
+            Receipt::Committed(number) => format!("ack #{number}"),
+            Receipt::Missing(number) => format!("gap after #{number}"),
+        },
+    })
+}
+
+fn describe_message(message: &Message) -> String {
+    match message {
+        Message::Record { record, .. }
+        | Message::FirstRecord { record, .. }
+        | Message::ImportedRecord {
+            record,
+            request: None,
+            ..
+        } => format!("key update, epoch {}", record.stamp.primary_number()),
+        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => {
+            "become primary?".to_owned()
+        }
+        Message::MoveResponse { refusal: None, .. } => "ready to be primary".to_owned(),
+        Message::MoveResponse { .. } => "cannot be primary".to_owned(),
+        Message::Confirmation { .. } | Message::ImportReport { .. } => {
+            "material confirmed".to_owned()
+        }
+        Message::Tombstone { .. } | Message::Ended { .. } => "replica deleted".to_owned(),
+        Message::Identity(_) => "identity".to_owned(),
+        Message::Contribution { .. } => "reconciliation".to_owned(),
+    }
+}

@@ -1,0 +1,133 @@
+//! Records the messages that a space-time diagram draws as arrows: the clients' requests, the RPCs of some topics, and
+//! the responses to both.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+use keyrum_consensus::{RpcTopic, describe_request, describe_response};
+use keyrum_lab::space_time::Arrow;
+use keyrum_peers::RpcKind;
+
+use super::message_recorder::Direction;
+use crate::{API_PORT, cluster};
+
+/// The maximum number of arrows. A diagram of a later moment has none.
+const ARROWS_MAX: usize = 300_000;
+
+/// The kind of a frame that carries a successful response.
+const RESPONSE: u8 = 0;
+
+/// One complete request or response between nodes.
+pub(super) struct Frame {
+    pub(super) number: u64,
+    pub(super) kind: u8,
+    pub(super) body: Vec<u8>,
+}
+
+/// Records arrows. The methods that add some return their numbers, for [`Self::record_arrival`].
+pub(super) struct ArrowRecorder {
+    topics: &'static [RpcTopic],
+    arrows: Vec<Arrow>,
+    /// The recorded RPCs that wait for a response, by the direction of that response and the RPC's number.
+    open_rpcs: HashMap<(Direction, u64), RpcTopic>,
+    /// The directions in which a response to a client is due.
+    open_calls: HashSet<Direction>,
+}
+
+impl ArrowRecorder {
+    pub(super) fn new(topics: &'static [RpcTopic]) -> Self {
+        Self {
+            topics,
+            arrows: Vec::new(),
+            open_rpcs: HashMap::new(),
+            open_calls: HashSet::new(),
+        }
+    }
+
+    /// Records the frames that a node has sent to another.
+    pub(super) fn record_frames(
+        &mut self,
+        at_ms: u64,
+        hosts: [&str; 2],
+        (from, to): Direction,
+        frames: &[Frame],
+    ) -> Range<usize> {
+        let first = self.arrows.len();
+        for Frame { number, kind, body } in frames {
+            if let Some(kind) = RpcKind::from_byte(*kind) {
+                if let Some((topic, label)) = describe_request(kind, body)
+                    && self.topics.contains(&topic)
+                {
+                    self.open_rpcs.insert(((to, from), *number), topic);
+                    self.add(Arrow {
+                        topic: Some(topic),
+                        label,
+                        ..request(at_ms, hosts)
+                    });
+                }
+            } else if let Some(topic) = self.open_rpcs.remove(&((from, to), *number)) {
+                let label = (*kind == RESPONSE).then(|| describe_response(topic, body));
+                let label = label.flatten().unwrap_or_else(|| "refused".to_owned());
+                self.add(Arrow {
+                    topic: Some(topic),
+                    label,
+                    is_response: true,
+                    ..request(at_ms, hosts)
+                });
+            }
+        }
+        first..self.arrows.len()
+    }
+
+    /// Records a write that begins a request to the KMS API or its response.
+    pub(super) fn record_http(
+        &mut self,
+        at_ms: u64,
+        hosts: [&str; 2],
+        (from, to): Direction,
+        bytes: &[u8],
+    ) -> Range<usize> {
+        let first = self.arrows.len();
+        if to.port() == API_PORT && bytes.starts_with(b"POST ") {
+            self.open_calls.insert((to, from));
+            self.add(request(at_ms, hosts));
+        } else if self.open_calls.remove(&(from, to)) {
+            self.add(Arrow {
+                is_response: true,
+                ..request(at_ms, hosts)
+            });
+        }
+        first..self.arrows.len()
+    }
+
+    pub(super) fn record_arrival(&mut self, at_ms: u64, numbers: Range<usize>) {
+        for arrow in &mut self.arrows[numbers] {
+            arrow.arrived_ms = Some(at_ms);
+        }
+    }
+
+    pub(super) fn finish(self) -> Vec<Arrow> {
+        self.arrows
+    }
+
+    fn add(&mut self, arrow: Arrow) {
+        if self.arrows.len() < ARROWS_MAX {
+            self.arrows.push(arrow);
+        }
+    }
+}
+
+/// Returns a request between two hosts, without a description.
+fn request(sent_ms: u64, hosts: [&str; 2]) -> Arrow {
+    let [from, to] =
+        hosts.map(|host| cluster::region_of(host).map(|_| cluster::display_name(host)));
+    Arrow {
+        sent_ms,
+        arrived_ms: None,
+        from,
+        to,
+        topic: None,
+        is_response: false,
+        label: String::new(),
+    }
+}

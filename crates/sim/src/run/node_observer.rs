@@ -1,0 +1,193 @@
+//! Records how the nodes change, for a space-time diagram: their Raft state, their keys, and the skips of the
+//! mechanisms that are switched off.
+
+use std::collections::BTreeMap;
+
+use keyrum_consensus::{self as consensus, Group};
+use keyrum_lab::animation::Role;
+use keyrum_lab::space_time::{Arrow, Change, NodeEvent, RaftState, SpaceTime};
+use keyrum_lab::state_checks::Finding;
+use keyrum_state::{Key, State, StoredPolicy};
+use keyrum_types::{KeyId, LogIndex, MultiRegionRole};
+
+use super::Run;
+use crate::cluster::{self, NodeLocation};
+
+/// The names of the keys whose changes are recorded, which are the first keys of the run.
+const KEY_NAMES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
+
+const DOWN: RaftState = RaftState {
+    role: Role::Down,
+    term: 0,
+    vote: 0,
+    has_leader: false,
+    has_lease: false,
+};
+
+/// Compares each node with what it was after the previous step.
+#[derive(Default)]
+pub(super) struct NodeObserver {
+    recorded: SpaceTime,
+    nodes: BTreeMap<NodeLocation, Observed>,
+    /// The keys and the key policies, in the order in which they appeared.
+    keys: Vec<KeyId>,
+    policies: Vec<StoredPolicy>,
+}
+
+#[derive(Default)]
+struct Observed {
+    raft: Option<RaftState>,
+    applied: LogIndex,
+    facts: BTreeMap<KeyId, Vec<String>>,
+}
+
+impl Run {
+    /// Records the changes of the last step, if a diagram needs them.
+    pub(super) fn observe_nodes(&mut self) {
+        let Some(observer) = &mut self.node_observer else {
+            return;
+        };
+        // Messages carry the time at which their step began.
+        let at_ms = self.time.ms() - crate::STEP_MS;
+        for (node, mechanism) in self.switched_off.take_recent_skips() {
+            observer.add(at_ms, node, Change::Skip(mechanism));
+        }
+        for machine in &self.machines {
+            let (node, process) = (machine.location, machine.process.borrow());
+            match process.running.as_ref().filter(|_| process.exit.is_none()) {
+                Some(running) => self.hosts.with_clock_of(&node.host(), || {
+                    observer.observe(at_ms, node, &running.group)
+                }),
+                None => observer.observe_raft(at_ms, node, DOWN, 0),
+            }
+        }
+    }
+}
+
+impl NodeObserver {
+    pub(super) fn record_violation(&mut self, at_ms: u64, finding: &Finding) {
+        self.recorded.violations.push((at_ms, finding.clone()));
+    }
+
+    pub(super) fn finish(self, arrows: Vec<Arrow>) -> SpaceTime {
+        SpaceTime {
+            arrows,
+            ..self.recorded
+        }
+    }
+
+    fn add(&mut self, at_ms: u64, node: NodeLocation, change: Change) {
+        let node = cluster::display_name(&node.host());
+        self.recorded.events.push(NodeEvent {
+            at_ms,
+            node,
+            change,
+        });
+    }
+
+    fn observe(&mut self, at_ms: u64, node: NodeLocation, group: &Group) {
+        let (status, ballot) = (group.status(), group.ballot());
+        let raft = RaftState {
+            role: match status.role {
+                consensus::Role::Leader => Role::Leader,
+                consensus::Role::Candidate => Role::Candidate,
+                consensus::Role::Follower | consensus::Role::Learner => Role::Follower,
+                consensus::Role::Stopped => Role::Down,
+            },
+            term: ballot.term,
+            vote: ballot.candidate,
+            has_leader: status.leader.is_some(),
+            has_lease: status.holds_lease,
+        };
+        self.observe_raft(at_ms, node, raft, status.last_log.unwrap_or(0));
+        let applied = &mut self.nodes.entry(node).or_default().applied;
+        if std::mem::replace(applied, status.digest_index) != status.digest_index {
+            self.observe_keys(at_ms, node, &group.state());
+        }
+    }
+
+    fn observe_raft(
+        &mut self,
+        at_ms: u64,
+        node: NodeLocation,
+        raft: RaftState,
+        last_log: LogIndex,
+    ) {
+        let observed = self.nodes.entry(node).or_default();
+        if raft.role == Role::Down {
+            // A restarted node rebuilds its keys from its disk.
+            (observed.applied, observed.facts) = Default::default();
+        }
+        if observed.raft.replace(raft) != Some(raft) {
+            self.add(at_ms, node, Change::Raft(raft, last_log));
+        }
+    }
+
+    /// Records the facts about the first keys that were not true on this node before.
+    fn observe_keys(&mut self, at_ms: u64, node: NodeLocation, state: &State) {
+        for key in state.keys(cluster::account(), None).take(KEY_NAMES.len()) {
+            let Some(name) = KEY_NAMES.get(position(&mut self.keys, &key.id)) else {
+                continue;
+            };
+            let facts = self.facts(state, key);
+            let known = self
+                .nodes
+                .entry(node)
+                .or_default()
+                .facts
+                .entry(key.id)
+                .or_default();
+            let new: Vec<&str> = facts
+                .iter()
+                .filter(|fact| !known.contains(fact))
+                .map(String::as_str)
+                .collect();
+            let text = (!new.is_empty()).then(|| format!("key {name}: {}", new.join(", ")));
+            *known = facts;
+            if let Some(text) = text {
+                self.add(at_ms, node, Change::Key(text));
+            }
+        }
+    }
+
+    fn facts(&mut self, state: &State, key: &Key) -> Vec<String> {
+        let mut facts = vec![key.state.name().to_owned()];
+        match (key.multi_region, state.family(key.reference())) {
+            (Some(MultiRegionRole::Primary), _) => facts.push("PRIMARY".to_owned()),
+            (Some(MultiRegionRole::Replica), Some(family)) => {
+                facts.push(format!("replica of {}", family.primary))
+            }
+            (Some(MultiRegionRole::Replica), None) | (None, _) => {}
+        }
+        let versions = key.materials.len();
+        facts.extend((versions > 1).then(|| format!("uses material {versions}")));
+        if let Some(rotation) = state.rotation(key.reference()) {
+            facts.extend(
+                rotation
+                    .pending
+                    .as_ref()
+                    .map(|_| format!("holds material {}", versions + 1)),
+            );
+            let period = rotation.automatic.map(|automatic| automatic.period.days());
+            facts.extend(period.map(|days| format!("rotates every {days} days")));
+        }
+        if let Some(policy) = &key.policy {
+            facts.push(format!(
+                "policy {}",
+                position(&mut self.policies, policy) + 1
+            ));
+        }
+        facts
+    }
+}
+
+/// Returns the index of an item, and appends the item if it is new.
+fn position<T: PartialEq + Clone>(items: &mut Vec<T>, item: &T) -> usize {
+    items
+        .iter()
+        .position(|known| known == item)
+        .unwrap_or_else(|| {
+            items.push(item.clone());
+            items.len() - 1
+        })
+}

@@ -1,0 +1,110 @@
+//! Switches safety mechanisms off on simulated nodes, and counts their *skips*: the occasions on which they would have
+//! acted.
+//!
+//! A run with a script keeps its mechanisms until the script begins, so that it starts from the same cluster as the run
+//! with them. The state machine's mechanisms are off from the start, because nodes apply an entry at different times and
+//! must decide it alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use keyrum_lab::formatting::millis;
+use keyrum_runtime::lock;
+use keyrum_types::{Mechanism, Switchboard, Switches};
+
+use crate::clock_and_entropy::SimTime;
+use crate::cluster::NodeLocation;
+
+/// The mechanisms that are off in a run, and their skips.
+pub(crate) struct SwitchedOff {
+    mechanisms: BTreeSet<Mechanism>,
+    script_begins_ms: u64,
+    time: SimTime,
+    skips: Mutex<Skips>,
+}
+
+#[derive(Default)]
+struct Skips {
+    counts: BTreeMap<Mechanism, u64>,
+    /// The skips since the last call of `take_recent_skips`.
+    recent: BTreeSet<(NodeLocation, Mechanism)>,
+}
+
+impl SwitchedOff {
+    pub(crate) fn new(
+        mechanisms: BTreeSet<Mechanism>,
+        script_begins: Option<Duration>,
+        time: SimTime,
+    ) -> Arc<Self> {
+        let counts = mechanisms.iter().map(|mechanism| (*mechanism, 0)).collect();
+        Arc::new(Self {
+            mechanisms,
+            script_begins_ms: script_begins.map_or(0, millis),
+            time,
+            skips: Mutex::new(Skips {
+                counts,
+                ..Skips::default()
+            }),
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.mechanisms.is_empty()
+    }
+
+    /// Returns the switches for one start of a node. They leak a few bytes, in a process that does only one run.
+    pub(crate) fn switches(self: &Arc<Self>, node: NodeLocation) -> Switches {
+        if self.is_empty() {
+            return Switches::NONE;
+        }
+        let run = self.clone();
+        Switches::simulated(Box::leak(Box::new(NodeSwitchboard { run, node })))
+    }
+
+    /// Returns each mechanism that is off, with the number of its skips on all nodes.
+    pub(crate) fn skip_counts(&self) -> BTreeMap<Mechanism, u64> {
+        lock(&self.skips).counts.clone()
+    }
+
+    pub(crate) fn take_recent_skips(&self) -> BTreeSet<(NodeLocation, Mechanism)> {
+        std::mem::take(&mut lock(&self.skips).recent)
+    }
+}
+
+struct NodeSwitchboard {
+    run: Arc<SwitchedOff>,
+    node: NodeLocation,
+}
+
+impl Switchboard for NodeSwitchboard {
+    fn is_off(&self, mechanism: Mechanism) -> bool {
+        let run = &self.run;
+        run.mechanisms.contains(&mechanism)
+            && (is_in_state_machine(mechanism) || run.time.ms() >= run.script_begins_ms)
+    }
+
+    fn record_skip(&self, mechanism: Mechanism) {
+        let mut skips = lock(&self.run.skips);
+        *skips.counts.entry(mechanism).or_default() += 1;
+        skips.recent.insert((self.node, mechanism));
+    }
+}
+
+impl fmt::Debug for NodeSwitchboard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.run.mechanisms.fmt(f)
+    }
+}
+
+fn is_in_state_machine(mechanism: Mechanism) -> bool {
+    use Mechanism::*;
+    match mechanism {
+        ReadIndex | LeaseMargin | VoteHold | LogSync | PersistedVote | PreVote | QuorumCheck => {
+            false
+        }
+        Deduplication | LogAuthorization | TwoPhaseRotation | StepDownFirst | Epochs
+        | ExactlyOnce => true,
+    }
+}
