@@ -8,6 +8,7 @@ mod function_length;
 mod import_cycles;
 mod licenses;
 mod links;
+mod mechanisms;
 mod planted_bugs;
 mod repository;
 mod skipped_tests;
