@@ -70,7 +70,12 @@ pub(super) async fn valid_requests(kms: &KmsClient) -> Vec<(&'static str, Value)
 
 /// Writes that contact a quorum, and in some cases the other Region, before they propose a command. Without a quorum,
 /// they never reach the proposal.
-const READ_BEFORE_PROPOSING: [&str; 3] = ["CreateGrant", "ReplicateKey", "UpdatePrimaryRegion"];
+const READ_BEFORE_PROPOSING: [&str; 4] = [
+    "CreateGrant",
+    "ImportKeyMaterial",
+    "ReplicateKey",
+    "UpdatePrimaryRegion",
+];
 
 async fn wait_until_enabled(kms: &KmsClient, id: &str) {
     wait::until_true("enabled replica", wait::LONG, async || {
