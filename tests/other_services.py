@@ -202,11 +202,18 @@ class EnforcedIam(InFrontOfMoto):
         code = self.error_of(iam.create_role, RoleName="broken", AssumeRolePolicyDocument="{}")
         self.assertEqual(code, "KeyrumNotApplied")
         iam.delete_role(RoleName="broken")
+
+    def test_the_policies_of_a_group_apply_to_its_members(self):
+        iam = self.client("iam")
+        iam.create_user(UserName="member")
+        kms = self.client("kms", credentials=iam.create_access_key(UserName="member")["AccessKey"])
         iam.create_group(GroupName="team")
-        denial = policy(Effect="Deny", Action="kms:*", Resource="*")
-        code = self.error_of(iam.put_group_policy, GroupName="team", PolicyName="p", PolicyDocument=denial)
-        self.assertEqual(code, "KeyrumNotApplied")
-        self.assertEqual(iam.list_group_policies(GroupName="team")["PolicyNames"], [])
+        listing = policy(Effect="Allow", Action="kms:ListKeys", Resource="*")
+        iam.put_group_policy(GroupName="team", PolicyName="p", PolicyDocument=listing)
+        iam.add_user_to_group(GroupName="team", UserName="member")
+        kms.list_keys()
+        iam.remove_user_from_group(GroupName="team", UserName="member")
+        self.assertEqual(self.error_of(kms.list_keys), "AccessDeniedException")
 
 
 if __name__ == "__main__":

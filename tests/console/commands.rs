@@ -384,6 +384,12 @@ async fn keyrum_commands_find_their_cluster() {
             (".moments li:first-child", "cleared"),
         ),
         (
+            "Lag eu-west-1",
+            (".buttons", "End lag"),
+            "End lag eu-west-1",
+            (".moments li:first-child", "cleared"),
+        ),
+        (
             "Isolate eu-west-1",
             (".faults", "cut from"),
             "Heal all",
@@ -411,6 +417,28 @@ async fn keyrum_commands_find_their_cluster() {
     terminal
         .page
         .expect_text_in(".faults", "delay of 5ms")
+        .await;
+    other_client.control("DELETE", "faults", json!({})).await;
+
+    terminal
+        .run_dialog_command("Throttle… eu-west-1", &[("Percentage", "25")])
+        .await;
+    terminal
+        .page
+        .expect_text_in(
+            ".faults",
+            "ThrottlingException for all operations in eu-west-1, 25%",
+        )
+        .await;
+    other_client.control("DELETE", "faults", json!({})).await;
+    terminal.page.press("Throttle… eu-west-1").await;
+    terminal.page.press_button("Throttle").await;
+    terminal
+        .page
+        .expect_text_in(
+            ".faults",
+            "ThrottlingException for all operations in eu-west-1, 50%",
+        )
         .await;
     other_client.control("DELETE", "faults", json!({})).await;
 

@@ -62,6 +62,13 @@ async fn a_denied_call_is_explained() {
     page.press("Evaluate").await;
     page.expect_text("Allowed").await;
     page.expect_text("--encryption-context=team=payments").await;
+    page.enter("Through a service", "s3").await;
+    page.enter("Source ARN", "bucket").await;
+    page.press("Evaluate").await;
+    page.expect_text("must be an ARN such as").await;
+    page.enter("Source ARN", "arn:aws:s3:::bucket").await;
+    page.press("Evaluate").await;
+    page.expect_text("--via-service=s3").await;
     let other_account = keyrum_tests::sdk::client(&dev.ready.endpoint, REGION, OTHER_ACCOUNT);
     let encrypted = other_account
         .encrypt()

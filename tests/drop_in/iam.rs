@@ -287,7 +287,7 @@ async fn requests_are_authorized_and_validated() {
             400,
             "MalformedPolicyDocument",
         ),
-        (&root(), "CreateGroup&GroupName=g", 400, "InvalidAction"),
+        (&root(), "CreateSAMLProvider&Name=p", 400, "InvalidAction"),
         (&root(), "CreateAccessKey&UserName=ada", 200, ""),
         (
             &root(),

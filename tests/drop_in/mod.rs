@@ -3,12 +3,14 @@
 mod enforcement;
 mod fidelity;
 mod forward;
+mod groups;
 mod iam;
 mod local_kms;
 mod localstack;
 mod permission_model;
 mod regions;
 mod roles;
+mod workloads;
 
 use keyrum_tests::Dev;
 use keyrum_tests::http::{RawRequest, RawResponse};

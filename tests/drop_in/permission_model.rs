@@ -26,6 +26,8 @@ const NAMES: [Name; 5] = [
     ("User", "v"),
 ];
 
+const LINKED_ROLE: Name = ("Role", "AWSServiceRoleForECS");
+
 type Name = (&'static str, &'static str);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -49,7 +51,8 @@ enum Caller {
 /// One version of the account's identities.
 #[derive(Clone, Default)]
 struct Identities {
-    /// Each user or role, with the step that created it and whether it has a policy, which allows everything.
+    /// Each user or role, with the step that created it and whether it has a policy, which allows everything. If
+    /// that step is odd, a user gets the policy through a group, and a role is in an instance profile.
     existing: BTreeMap<Name, (usize, bool)>,
     ever_created: BTreeSet<Name>,
 }
@@ -73,6 +76,34 @@ struct Run {
 
 fn arn((kind, name): Name) -> String {
     format!("arn:aws:iam::000000000000:{}/{name}", kind.to_lowercase())
+}
+
+/// Gives a user a group with a policy, or takes both away. The two steps that matter come in a random order.
+async fn change_group(dev: &Dev, user: &str, has_group: bool, random: &mut fastrand::Rng) {
+    let (member, policy) = (
+        format!("UserName={user}"),
+        format!("PolicyName=all&{}", allow("*", "*")),
+    );
+    let mut forms = if has_group {
+        vec![
+            format!("RemoveUserFromGroup&{member}"),
+            format!("DeleteGroupPolicy&{policy}"),
+        ]
+    } else {
+        vec![
+            format!("AddUserToGroup&{member}"),
+            format!("PutGroupPolicy&{policy}"),
+        ]
+    };
+    random.shuffle(&mut forms);
+    if has_group {
+        forms.push("DeleteGroup".to_owned());
+    } else {
+        forms.insert(0, "CreateGroup".to_owned());
+    }
+    for form in forms {
+        iam(dev, &format!("{form}&GroupName={user}")).await;
+    }
 }
 
 impl Run {
@@ -156,15 +187,28 @@ impl Run {
                         &format!("CreateRole&{target}&AssumeRolePolicyDocument={TRUST}"),
                     )
                     .await;
+                    if step % 2 == 1 {
+                        let profile = format!("InstanceProfileName={}", name.1);
+                        iam(dev, &format!("CreateInstanceProfile&{profile}")).await;
+                        iam(dev, &format!("AddRoleToInstanceProfile&{profile}&{target}")).await;
+                    }
                 }
                 self.current.ever_created.insert(name);
                 self.current.existing.insert(name, (step, false));
+            }
+            Some((created, has_policy))
+                if kind == "User" && created % 2 == 1 && (has_policy || self.random.bool()) =>
+            {
+                change_group(dev, name.1, has_policy, &mut self.random).await;
+                self.current.existing.insert(name, (created, !has_policy));
             }
             Some((created, true)) => {
                 iam(dev, &format!("Delete{kind}Policy&{target}&PolicyName=all")).await;
                 self.current.existing.insert(name, (created, false));
             }
-            Some((created, false)) if self.random.bool() => {
+            Some((created, false))
+                if (kind == "Role" || created % 2 == 0) && self.random.bool() =>
+            {
                 iam(
                     dev,
                     &format!(
@@ -176,28 +220,73 @@ impl Run {
                 self.current.existing.insert(name, (created, true));
             }
             Some((created, false)) => {
-                let is_owner =
-                    |caller| matches!(caller, Caller::Issued(_, step) if step == created);
-                if let Some((_, key)) = self
-                    .callers
-                    .iter()
-                    .find(|(caller, _)| kind == "User" && is_owner(*caller))
-                {
-                    iam(
-                        dev,
-                        &format!(
-                            "DeleteAccessKey&{target}&AccessKeyId={}",
-                            key.access_key_id()
-                        ),
-                    )
-                    .await;
-                }
+                self.prepare_deletion(name, created).await;
                 iam(dev, &format!("Delete{kind}&{target}")).await;
             }
         }
         self.steps.push(format!(
             "{name:?} becomes {:?}",
             self.current.existing.get(&name)
+        ));
+    }
+
+    /// Removes what prevents the deletion of a user or role without policies.
+    async fn prepare_deletion(&self, (kind, name): Name, created: usize) {
+        let is_owner = |caller| matches!(caller, Caller::Issued(_, step) if step == created);
+        if kind == "User" {
+            let (_, key) = self
+                .callers
+                .iter()
+                .find(|(caller, _)| is_owner(*caller))
+                .unwrap();
+            iam(
+                &self.dev,
+                &format!(
+                    "DeleteAccessKey&UserName={name}&AccessKeyId={}",
+                    key.access_key_id()
+                ),
+            )
+            .await;
+        } else if created % 2 == 1 {
+            iam(
+                &self.dev,
+                &format!(
+                    "RemoveRoleFromInstanceProfile&InstanceProfileName={name}&RoleName={name}"
+                ),
+            )
+            .await;
+            iam(
+                &self.dev,
+                &format!("DeleteInstanceProfile&InstanceProfileName={name}"),
+            )
+            .await;
+        }
+    }
+
+    /// Creates a service-linked role with a session, which must never be allowed anything, or deletes the role.
+    async fn write_linked_role(&mut self) {
+        self.settle().await;
+        let step = self.steps.len();
+        if self.current.existing.remove(&LINKED_ROLE).is_some() {
+            iam(
+                &self.dev,
+                &format!("DeleteServiceLinkedRole&RoleName={}", LINKED_ROLE.1),
+            )
+            .await;
+            return self.settle().await;
+        }
+        iam(
+            &self.dev,
+            "CreateServiceLinkedRole&AWSServiceName=ecs.amazonaws.com",
+        )
+        .await;
+        self.current.existing.insert(LINKED_ROLE, (step, false));
+        self.settle().await;
+        let form = format!("KeyrumCreateSession&Role={}", LINKED_ROLE.1);
+        let response = sts_as(&self.dev, &self.callers[0].1, HOME, &form).await;
+        self.callers.push((
+            Caller::Issued(LINKED_ROLE, step),
+            credentials_in(&response.text()),
         ));
     }
 
@@ -382,7 +471,8 @@ impl Run {
         );
         let caller = self.pick_caller();
         match self.random.usize(..100) {
-            0..25 => self.write(name).await,
+            0 => self.write_linked_role().await,
+            1..25 => self.write(name).await,
             25..35 => self.assume(role, region, self.callers[0].clone()).await,
             35..45 => self.assume(role, region, caller).await,
             45..72 => self.use_credentials(region, caller).await,

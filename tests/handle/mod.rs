@@ -4,7 +4,9 @@
 mod control;
 mod subprocess;
 
-use keyrum::{Answer, Builder, Cluster};
+use aws_sdk_kms::config::Credentials;
+use keyrum::{Answer, Builder, Cluster, ServiceCall};
+use keyrum_tests::http::RawRequest;
 use keyrum_tests::{sdk, wait};
 
 fn cluster_builder() -> Builder {
@@ -84,4 +86,42 @@ fn errors_name_their_cause_and_drop_stops_the_cluster() {
     #[expect(clippy::disallowed_methods, reason = "the test probes a real port")]
     let connected = std::net::TcpStream::connect(addr);
     assert!(connected.is_err());
+}
+
+/// Catches a session that is not the role's, and headers that do not make a call come through the service.
+#[tokio::test]
+async fn a_role_calls_through_a_service() {
+    let cluster = cluster_builder().start().unwrap();
+    let url = cluster.endpoint();
+    let linked =
+        "Version=2010-05-08&Action=CreateServiceLinkedRole&AWSServiceName=rds.amazonaws.com";
+    RawRequest::sts(linked).send(url).await.unwrap();
+    let session = cluster
+        .create_session("AWSServiceRoleForRDS", None)
+        .unwrap();
+    let credentials = Credentials::new(
+        session.access_key_id,
+        session.secret_access_key,
+        Some(session.session_token),
+        None,
+        "tests",
+    );
+    // The policy of an AWS managed key allows the account's principals only through its service.
+    let request = RawRequest::kms("Encrypt", r#"{"KeyId":"alias/aws/rds","Plaintext":"eA=="}"#);
+    for (call, status) in [
+        (ServiceCall::via("rds"), 200),
+        (ServiceCall::via("s3"), 400),
+        (ServiceCall::by("rds.amazonaws.com"), 400),
+    ] {
+        let mut request = request.clone();
+        request
+            .headers
+            .extend_from_slice(call.source_arn("arn:aws:s3:::bucket").headers());
+        let response = request
+            .signed_with(&credentials, (url, "us-east-1", "kms"))
+            .send(url)
+            .await
+            .unwrap();
+        assert_eq!(response.status, status, "{}", response.text());
+    }
 }

@@ -13,14 +13,16 @@ use rustix::process::{Pid, test_kill_process};
 use serde_json::Value;
 
 /// Shell functions for the test scripts. `kms OPERATION BODY` sends one request and prints the response, `retry` makes
-/// up to three attempts, and `id` extracts the first key ID from a response.
+/// up to three attempts, and `id` extracts the first key ID from a response. `query ACTION` calls STS or IAM.
 const PRELUDE: &str = r#"
-kms() {
+post() {
   local response
   exec 3<>"/dev/tcp/127.0.0.1/${KEYRUM_ENDPOINT##*:}"
-  printf 'POST / HTTP/1.0\r\nUser-Agent: %s\r\nX-Amz-Target: TrentService.%s\r\nContent-Type: application/x-amz-json-1.1\r\nContent-Length: %d\r\n\r\n%s' "${AGENT:-sh}" "$1" ${#2} "$2" >&3
+  printf 'POST / HTTP/1.0\r\nUser-Agent: %s\r\n%b\r\nContent-Length: %d\r\n\r\n%s' "${AGENT:-sh}" "$1" ${#2} "$2" >&3
   response=$(cat <&3) && echo "$response" && [[ $response == HTTP/1.?\ 200* ]]
 }
+kms() { post "${SESSION-}X-Amz-Target: TrentService.$1\r\nContent-Type: application/x-amz-json-1.1" "$2"; }
+query() { post 'Content-Type: application/x-www-form-urlencoded' "Action=$1"; }
 retry() { kms "$@" || kms "$@" || kms "$@"; }
 id() { grep -o '"KeyId":"[^"]*"' | head -1 | cut -d'"' -f4; }
 "#;
@@ -255,6 +257,68 @@ fn a_key_created_after_a_stale_lookup_is_a_duplicate() {
     let exploration = explore(directory.path(), &["--fault=stale-read"], script);
     let title = "a fault in DescribeKey makes the command create a duplicate key";
     assert_eq!(exploration.titles(), [title], "{}", exploration.text);
+}
+
+/// Catches an exploration that skips AssumeRole, that blames a command for failing on an expired session, or whose
+/// session does not expire until the command has renewed it.
+#[test]
+fn assume_role_and_an_expired_session_are_explored() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"
+field() { sed -n "s|.*<$1>\(.*\)</$1>|\1|p" <<<"$xml"; }
+assume() {
+  xml=$(query 'AssumeRole&RoleSessionName=app&RoleArn=arn:aws:iam::000000000000:role/app') || return
+  SESSION="Authorization: AWS4-HMAC-SHA256 Credential=$(field AccessKeyId)/20260101/us-east-1/kms/aws4_request, "
+  SESSION+="SignedHeaders=host, Signature=0\r\nX-Amz-Date: 20260101T000000Z\r\nX-Amz-Security-Token: $(field SessionToken)\r\n"
+}
+assume || exit 1
+retry ListKeys {} || { [[ -e renews ]] && assume && kms ListKeys {}; }"#;
+    let flags = ["--fault=throttle,session-expired"];
+    let exploration = explore(directory.path(), &flags, script);
+    assert_eq!(
+        exploration.titles(),
+        ["a transient error is not retried"],
+        "{}",
+        exploration.text
+    );
+    assert_eq!(exploration.verdict(0, "throttle"), "failed");
+    assert_eq!(exploration.verdict(1, "session-expired"), "failed-safely");
+    std::fs::write(directory.path().join("renews"), "").unwrap();
+    let exploration = explore(
+        directory.path(),
+        &["--fault=session-expired", "--call=ListKeys"],
+        script,
+    );
+    assert_eq!(
+        exploration.verdict(0, "session-expired"),
+        "passed",
+        "{}",
+        exploration.text
+    );
+}
+
+/// Catches a command that runs without the role that the set-up command has created, and a check that runs as the role.
+#[test]
+fn only_the_command_runs_as_the_role() {
+    let directory = tempfile::tempdir().unwrap();
+    let setup = format!(
+        "{PRELUDE}query 'CreateServiceLinkedRole&Version=2010-05-08&AWSServiceName=ecs.amazonaws.com'"
+    );
+    std::fs::write(directory.path().join("setup.sh"), setup).unwrap();
+    let script = "[[ $AWS_ACCESS_KEY_ID == ASIA* ]] && retry ListKeys {}";
+    let flags = [
+        "--setup=bash setup.sh",
+        "--role=AWSServiceRoleForECS",
+        r#"--check=[ -z "$AWS_SESSION_TOKEN" ]"#,
+        "--fault=reset",
+    ];
+    let exploration = explore(directory.path(), &flags, script);
+    assert_eq!(
+        exploration.verdict(0, "reset"),
+        "passed",
+        "{}",
+        exploration.text
+    );
 }
 
 /// Catches a false pass of a command that fails over on status 503, but not on a connection error.

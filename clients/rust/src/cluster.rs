@@ -93,7 +93,7 @@ impl Cluster {
         self.run(&arguments)
     }
 
-    fn run(&self, arguments: &[&str]) -> Result<String, Error> {
+    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String, Error> {
         let mut command = Command::new(&self.program);
         command.args(arguments).stdin(Stdio::null());
         let mut nodes = self.facts.regions.values().flat_map(|region| &region.nodes);

@@ -33,6 +33,7 @@ mod faults;
 mod http;
 mod process;
 mod report;
+mod workload;
 
 use std::fmt;
 use std::io::{self, Write as _};
@@ -45,6 +46,7 @@ pub use control::{Call, Message, Snapshot, Step};
 pub use explorer::SetupGuard;
 pub use facts::{Facts, Node, Nodes};
 pub use faults::{ActiveFault, FaultGuard, OutageMode};
+pub use workload::{ServiceCall, Session};
 
 /// How long a cluster may take to start, and how long a reset may wait for another one.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -56,7 +56,10 @@ pub use policy::formatting::format_policy;
 pub use policy::iam_rules::{IamDocument, check_for_iam};
 pub use policy::rewrite::{normalize_policy, replace_principals};
 pub use policy::{Policy, PolicyKind, default_policy};
-pub use principal::{InvalidPrincipal, NamedPrincipal, PrincipalMatch, check_grant_principal};
+pub use principal::{
+    InvalidPrincipal, NamedPrincipal, PrincipalMatch, check_grant_principal, is_service_name,
+    names_provider,
+};
 pub use request::{
     AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionContext, ConditionValues,
     EmptyContext, PrincipalKind, Requester, service_of,

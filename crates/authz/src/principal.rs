@@ -29,6 +29,8 @@ pub enum NamedPrincipal {
     UniqueId(String),
     /// An AWS service, such as `sqs.amazonaws.com`.
     Service(String),
+    /// An identity provider, by its ARN, or by its domain if STS has it built in.
+    Federated(String),
 }
 
 /// How a principal in a policy or grant matches the requester. The variants are ordered from weakest to strongest: a
@@ -157,7 +159,7 @@ impl NamedPrincipal {
             }
             Self::Account(account) | Self::Root { account, .. } => match requester.kind {
                 _ if *account != requester.account => PrincipalMatch::NoMatch,
-                PrincipalKind::Service => PrincipalMatch::NoMatch,
+                PrincipalKind::Service | PrincipalKind::WebIdentity => PrincipalMatch::NoMatch,
                 PrincipalKind::Root => PrincipalMatch::Direct,
                 PrincipalKind::User | PrincipalKind::AssumedRole | PrincipalKind::FederatedUser => {
                     PrincipalMatch::Account
@@ -175,6 +177,13 @@ impl NamedPrincipal {
                 let is_service = requester.kind == PrincipalKind::Service;
                 match_if(PrincipalMatch::Direct, is_service && name == requester.arn)
             }
+            Self::Federated(name) => {
+                let is_web_identity = requester.kind == PrincipalKind::WebIdentity;
+                match_if(
+                    PrincipalMatch::Direct,
+                    is_web_identity && names_provider(name, requester),
+                )
+            }
         }
     }
 
@@ -186,8 +195,24 @@ impl NamedPrincipal {
             Self::Anyone => true,
             Self::Account(named) | Self::Root { account: named, .. } => *named == account,
             Self::Arn(arn) => arn == caller || is_session_of_role(arn, caller),
-            Self::UniqueId(_) | Self::Service(_) => false,
+            Self::UniqueId(_) | Self::Service(_) | Self::Federated(_) => false,
         }
+    }
+}
+
+/// The identity providers that a policy names by their domain. Source: IAM User Guide, "OIDC federated principals".
+const BUILT_IN_PROVIDERS: [&str; 4] = [
+    "accounts.google.com",
+    "cognito-identity.amazonaws.com",
+    "graph.facebook.com",
+    "www.amazon.com",
+];
+
+/// Returns whether a federated principal is the provider of a web identity. A provider must be in the role's account.
+pub fn names_provider(principal: &str, requester: &Requester<'_>) -> bool {
+    match principal.split_once(":iam::") {
+        Some((_, rest)) => rest == format!("{}:oidc-provider/{}", requester.account, requester.arn),
+        None => principal == requester.arn && BUILT_IN_PROVIDERS.contains(&principal),
     }
 }
 
@@ -207,7 +232,7 @@ const SERVICE_DOMAINS: [&str; 10] = [
 
 /// Returns whether a text has the form of a service principal: lowercase DNS labels under one of AWS's domains, none of
 /// which is a misspelled Region. AWS keeps adding services and Regions, so neither is looked up in a list.
-pub(crate) fn is_service_name(name: &str) -> bool {
+pub fn is_service_name(name: &str) -> bool {
     let is_label = |label: &str| {
         let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
         !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_allowed)

@@ -17,6 +17,8 @@ pub enum PrincipalKind {
     FederatedUser,
     /// An AWS service that acts on its own behalf.
     Service,
+    /// The holder of an identity provider's token, who can only assume a role.
+    WebIdentity,
 }
 
 /// The principal that makes a request, resolved against the same state that the decision uses.
@@ -31,7 +33,7 @@ pub struct Requester<'a> {
     /// The account that the principal belongs to.
     pub account: AccountId,
     /// The ARN of the user, role session, federated user or account root. For a service, this is its name, such as
-    /// `sqs.amazonaws.com`.
+    /// `sqs.amazonaws.com`. For a web identity, it is the provider's URL without `https://`.
     pub arn: &'a str,
     /// For a role session, the role's ARN, including its path.
     pub role_arn: Option<&'a str>,

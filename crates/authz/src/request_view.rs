@@ -77,12 +77,13 @@ impl<'q> RequestView<'q> {
     pub(crate) fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
         let requester = &self.request.requester;
         let is_service = requester.kind == PrincipalKind::Service;
+        let is_outside_iam = is_service || requester.kind == PrincipalKind::WebIdentity;
         let one = |value| Some(ConditionValues::One(value));
         match key {
-            "aws:principalarn" if is_service => None,
+            "aws:principalarn" if is_outside_iam => None,
             "aws:principalarn" => one(Cow::Borrowed(requester.role_arn.unwrap_or(requester.arn))),
             // The account of an AWS service is not exposed.
-            "aws:principalaccount" | "kms:calleraccount" if is_service => None,
+            "aws:principalaccount" | "kms:calleraccount" if is_outside_iam => None,
             "aws:principalaccount" | "kms:calleraccount" => {
                 one(Cow::Owned(requester.account.to_string()))
             }
@@ -99,13 +100,16 @@ impl<'q> RequestView<'q> {
                 PrincipalKind::User => "User",
                 PrincipalKind::AssumedRole => "AssumedRole",
                 PrincipalKind::FederatedUser => "FederatedUser",
-                PrincipalKind::Service => return None,
+                PrincipalKind::Service | PrincipalKind::WebIdentity => return None,
             })),
             "aws:principalisawsservice" => {
                 one(Cow::Borrowed(if is_service { "true" } else { "false" }))
             }
             "aws:principalservicename" if is_service => one(Cow::Borrowed(requester.arn)),
             "aws:principalservicename" => None,
+            "aws:principalservicenameslist" if is_service => {
+                Some(ConditionValues::Many(vec![requester.arn.into()]))
+            }
             // The rules below feature level 6 do not derive this key.
             "aws:resourceaccount" if self.request.revised_rules => {
                 one(Cow::Owned(self.owner.to_string()))

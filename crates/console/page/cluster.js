@@ -1,7 +1,7 @@
 // The Cluster page: the Regions, their nodes and leaders, the messages between them, and buttons that inject faults.
 
 import { fill, h, redraw, setText, svg } from './dom.js';
-import { actOnNode, advanceClocks, delay, endOutage, healAll, isolate, outages, startOutage } from './faults.js';
+import { actOnNode, advanceClocks, delay, endLag, endOutage, faultsIn, healAll, isolate, outages, startLag, startOutage, throttle } from './faults.js';
 import { clock, count, duration, many } from './format.js';
 import { leaderOf, quorumLoss, roleOf } from './health.js';
 import { lanes, moments, seconds, shownMs, writesPerSecond } from './moments.js';
@@ -99,10 +99,11 @@ function regionCard({ name, nodes }) {
   const channels = h('ul', { class: 'channels' });
   const links = [smallAction('Isolate', name, () => isolate(name)), smallAction('Delay…', name, () => delay(name))];
   const outage = smallAction('Outage', name, () => (outages().includes(name) ? endOutage : startOutage)(name));
+  const lag = smallAction('Lag', name, () => (faultsIn(name, 'lag').length ? endLag : startLag)(name));
   const axis = timeAxis();
   const rows = nodes.map(({ id }) => nodeRow(name, id));
   const element = h('section', { class: 'card region', 'aria-label': name, 'data-region': name },
-    h('header', null, h('h2', null, name), summary, h('div', { class: 'buttons acts' }, outage, links), h('a', { href: address(['keys', name]) }, 'Keys')),
+    h('header', null, h('h2', null, name), summary, h('div', { class: 'buttons acts' }, outage, smallAction('Throttle…', name, () => throttle(name)), lag, links), h('a', { href: address(['keys', name]) }, 'Keys')),
     h('ul', { class: 'nodes' }, rows.map((row) => row.element), axis.element), channels);
   return {
     element,
@@ -117,7 +118,8 @@ function regionCard({ name, nodes }) {
       for (const link of links) link.hidden = cluster.regions.length < 2;
       const isDown = outages().includes(name);
       setText(outage, isDown ? 'End outage' : 'Outage');
-      outage.ariaLabel = `${outage.textContent} ${name}`;
+      setText(lag, faultsIn(name, 'lag').length ? 'End lag' : 'Lag');
+      for (const toggle of [outage, lag]) toggle.ariaLabel = `${toggle.textContent} ${name}`;
       const status = (leader ?? report.nodes.find((node) => node.status))?.status;
       element.classList.toggle('down', isDown || Boolean(loss));
       const writes = Math.round(writesPerSecond(name));

@@ -29,11 +29,34 @@ export const cutLink = (party, other) => perform(keyrumCommand('fault', 'cut', p
 /** @param {string} region */
 export const startOutage = (region) => perform(keyrumCommand('fault', 'outage', region), async () => {
   await act('outage', { region });
-  return `${region} is down: its clients’ KMS requests fail, and other Regions cannot reach it`;
+  return `${region} is down: its clients’ requests fail, and other Regions cannot reach it`;
 });
 
 /** @param {string} region */
-export const endOutage = (region) => heal(numbersOf(cluster.faults.filter(({ kind, node }) => kind === 'outage' && node.split('/')[0] === region)), `The outage of ${region} has ended`);
+export const endOutage = (region) => heal(faultsIn(region, 'outage'), `The outage of ${region} has ended`);
+
+/** @param {string} region */
+export const startLag = (region) => perform(keyrumCommand('fault', 'lag', region), async () => {
+  await act('lag', { region });
+  return `New writes in ${region} now stay invisible to its clients, until you choose End lag`;
+});
+
+/** @param {string} region */
+export const endLag = (region) => heal(faultsIn(region, 'lag'), `All writes in ${region} are visible again`);
+
+/** @param {string} region */
+export function throttle(region) {
+  const percent = h('input', { type: 'number', min: '1', max: '100', required: true, value: '50' });
+  openDialog({
+    title: `Throttle ${region}`, verb: 'Throttle', body: field('Percentage of requests', percent),
+    words: 'Fails KMS requests with ThrottlingException until you choose Heal all. AWS SDKs retry this error a few times.',
+    command: () => keyrumCommand('fault', 'answer', 'ThrottlingException', '--region', region, '--share', String(Number(percent.value) / 100)),
+    run: async () => {
+      await act('throttle', { region, share: Number(percent.value) / 100 });
+      return `${percent.value}% of the KMS requests to ${region} are throttled`;
+    },
+  });
+}
 
 export const healAll = () => perform(keyrumCommand('fault', 'heal'), async () => (await act('nodes', { do: 'heal' })).done.join('; ') || 'There were no faults to clear');
 
@@ -62,6 +85,13 @@ export const step = (keyId) => perform(keyrumCommand('test', 'step'), async () =
 
 /** @param {import('./moments.js').Fault[]} faults */
 const numbersOf = (faults) => [...new Set(faults.map(({ number }) => number))];
+
+/**
+ * Returns the numbers of the faults of one kind on a Region's nodes.
+ * @param {string} region
+ * @param {string} wanted
+ */
+export const faultsIn = (region, wanted) => numbersOf(cluster.faults.filter(({ kind, node }) => kind === wanted && node.split('/')[0] === region));
 
 /** Returns the numbers of the active holds. */
 export const holds = () => numbersOf(cluster.faults.filter(({ kind }) => kind === 'hold'));

@@ -103,6 +103,8 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
   const who = input(principal, { required: true, list: 'people' });
   const what = input(operation, { required: true, list: 'operations', placeholder: 'Encrypt' });
   const which = input(key, { placeholder: 'Key ID, ARN or alias' });
+  const via = input(parameters.get('via') ?? '', { placeholder: 's3' });
+  const source = input(parameters.get('source') ?? '', { placeholder: 'arn:aws:sns:us-east-1:111122223333:alarms' });
   const [context, conditions, other] = [lines('context', 'team=payments'), lines('conditions', 'aws:SourceIp=192.0.2.1'), lines('request', '{"KeySpec": "AES_256"}')];
   const answer = h('div', { role: 'status', class: 'answer' });
   const [people, operations] = ['people', 'operations'].map((id) => h('datalist', { id }));
@@ -114,17 +116,20 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
     running = new AbortController();
     const [given, wanted, request] = [pairs(context.value), pairs(conditions.value), parseRequest(other.value)];
     const operands = [who.value.trim(), what.value.trim(), which.value.trim()];
+    const [service, sourceArn] = [via.value.trim(), source.value.trim()];
     const here = address(['what-if', region, ...operands], {
-      context: context.value, conditions: conditions.value, omitted: parameters.get('omitted') ?? '',
+      via: service, source: sourceArn, context: context.value, conditions: conditions.value, omitted: parameters.get('omitted') ?? '',
       request: requestText(Object.fromEntries(Object.entries(request).filter(([name]) => !SECRETS.includes(name)))),
     });
     if (isSubmitted && here !== location.hash) history.pushState(null, '', here);
     const question = {
       principal: operands[0], operation: operands[1], key: operands[2] || null, request, encryption_context: Object.fromEntries(given),
+      via_service: service || null, source_arn: sourceArn || null,
       conditions: Object.fromEntries(wanted.map(([name]) => [name, wanted.filter(([same]) => same === name).map(([, value]) => value)])),
     };
     const command = keyrumDataCommand('policy explain', operands.filter(Boolean), [
       `--region=${region}`, ...given.map((pair) => `--encryption-context=${pair.join('=')}`), ...wanted.map((pair) => `--condition=${pair.join('=')}`),
+      ...(service ? [`--via-service=${service}`] : []), ...(sourceArn ? [`--source-arn=${sourceArn}`] : []),
       ...(requestText(request) ? [`--request=${requestText(request)}`] : []),
     ]);
     fill(answer, h('p', { class: 'soft' }, 'Evaluating…'));
@@ -153,7 +158,9 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
     h('p', { class: 'soft lead' }, `Check whether a principal is allowed to call an operation in ${region}, and why. Keyrum evaluates the request as a dry run and changes nothing.`),
     parameters.has('omitted') && h('p', { class: 'note' }, `The original request also had ${parameters.get('omitted')}, which Keyrum does not record. Add it to the other request parameters if it matters.`),
     h('div', { class: 'asking' }, h('form', { class: 'card question', onsubmit, oninput },
-      field('Principal', who), field('Operation', what), field('Key', which), field('Encryption context', context, 'One name=value pair per line'),
+      field('Principal', who, 'A user, a role, or a service such as sns.amazonaws.com'), field('Operation', what), field('Key', which),
+      field('Through a service', via), field('Source ARN', source, 'The resource for which a service makes the call'),
+      field('Encryption context', context, 'One name=value pair per line'),
       field('Condition keys', conditions, 'One name=value pair per line'), field('Other request parameters', other, 'A JSON object'), people, operations,
       h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Evaluate'))), answer));
 

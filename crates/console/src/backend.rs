@@ -20,6 +20,7 @@ use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
 use keyrum_control::{ControlError, history, status};
 use keyrum_endpoint::HookResponse;
+use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_peers::faults::{Direction, NodeOrRegion};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::RequestFeed;
@@ -55,10 +56,17 @@ struct LinkFault {
     later_by_ms: Option<u64>,
 }
 
-/// The Region to take down.
+/// The Region to inject a fault into.
 #[derive(Deserialize)]
-struct Outage {
+struct InRegion {
     region: Region,
+}
+
+/// The fraction of a Region's KMS requests to throttle.
+#[derive(Deserialize)]
+struct Throttle {
+    region: Region,
+    share: f64,
 }
 
 /// The fault to clear.
@@ -152,9 +160,17 @@ impl Backend {
             }
             "hold" => self.inject(FaultSpec::Hold { key: None }).await,
             "outage" => {
-                let (Outage { region }, mode) = (parse_body(body)?, OutageMode::default());
+                let (InRegion { region }, mode) = (parse_body(body)?, OutageMode::default());
                 self.inject(FaultSpec::Outage { region, mode }).await
             }
+            "lag" => {
+                let InRegion { region } = parse_body(body)?;
+                self.inject(FaultSpec::Lag {
+                    region: Some(region),
+                })
+                .await
+            }
+            "throttle" => self.throttle(parse_body(body)?).await,
             "step" => Ok(json!(self.controller.step().await?)),
             "nodes" => {
                 let done = self.controller.control_node(parse_body(body)?).await?;
@@ -261,6 +277,21 @@ impl Backend {
     async fn inject(&self, spec: FaultSpec) -> JsonResult {
         let request = FaultRequest { spec, for_ms: None };
         Ok(json!({ "number": self.controller.inject(request).await?.number }))
+    }
+
+    async fn throttle(&self, Throttle { region, share }: Throttle) -> JsonResult {
+        let fault = FaultSpec::Answer {
+            answer: ApiFaultEffect::Error("ThrottlingException".to_owned()),
+            operations: Vec::new(),
+            region: Some(region),
+            key: None,
+            caller: None,
+            share: Some(share),
+            seed: None,
+            times: None,
+            after_change: false,
+        };
+        self.inject(fault).await
     }
 
     /// Clears one fault. Without a number, clears all faults and also restarts and resumes nodes.

@@ -92,7 +92,10 @@ impl EndpointUrl {
             _ => "; the outcome is unknown",
         };
         let request = Request::builder().method(method).uri(path);
-        let request = request.header(header::HOST, &self.address).body(body);
+        let request = request
+            .header(header::HOST, &self.address)
+            .header(header::ACCEPT, "application/json")
+            .body(body);
         let request = request.map_err(|error| ControlError::Invalid(error.to_string()))?;
         let message =
             match timeout(limit, client::exchange(stream, request, RESPONSE_BYTES_MAX)).await {

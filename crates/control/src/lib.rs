@@ -20,6 +20,7 @@ pub mod http;
 pub mod membership;
 pub mod propagation;
 pub mod recovery;
+pub mod role_session;
 pub mod signals;
 pub mod status;
 pub mod supervisor;

@@ -8,6 +8,7 @@
 //! greater [`ReadMode`] is a weaker one.
 
 mod iam;
+mod sts;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -17,7 +18,6 @@ use hyper::body::Bytes;
 use hyper::{HeaderMap, Response};
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::{BoxFuture, Span, with_request_deadline};
-use keyrum_server::audit::QueryCall;
 use keyrum_server::http::{
     EventStream, Handler, IncomingRequest, RequestFacts, error_response, json_response,
 };
@@ -26,8 +26,8 @@ use keyrum_server::paths::{LOCALSTACK_RESET, RESOLVE_NAMES_HEADER};
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
+use keyrum_server::service_call::{self, ServiceCall};
 use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim, Verifier};
-use keyrum_server::sts::{self, Action};
 use keyrum_server::{ApiError, FeedRecorder, RequestFeed};
 use keyrum_service::{AuditTrace, RequestContext};
 use keyrum_types::{AccountId, Operation, Region};
@@ -135,7 +135,7 @@ impl Endpoint {
         self
     }
 
-    /// Applies these API faults to KMS requests, and records the requests in the faults' call log.
+    /// Applies these API faults to requests, and records the KMS requests in the faults' call log.
     pub fn with_api_faults(mut self, api_faults: Arc<ApiFaults>) -> Self {
         self.api_faults = Some(api_faults);
         self
@@ -320,138 +320,6 @@ impl Endpoint {
         Ok(KeyAndCallerNames::resolve(&*chosen.node, &context, &input))
     }
 
-    /// Executes an STS request and returns the HTTP response. Records the request in the metrics.
-    async fn respond_to_sts(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
-        let format = sts::Format::from_accept_header(&request.parts.headers);
-        let mut timer = RequestTimer::unknown();
-        let result = self.execute_sts(request, &mut timer).await;
-        self.request_metrics
-            .record(&timer, result.as_ref().err().map(|error| error.code));
-        match result {
-            Ok(response) => sts::http_response(&response, request.id, format),
-            Err(error) => {
-                if let Some(upstream) = &self.upstream
-                    && let Some(response) = upstream.session_token(request, &error).await
-                {
-                    return response;
-                }
-                let error = unsupported_services::clarify_invalid_action(&request.parts, error);
-                sts::error_response(&error, request.id, format)
-            }
-        }
-    }
-
-    /// Chooses a node and executes an STS request on it, failing over to another node if necessary.
-    async fn execute_sts(
-        &self,
-        request: &IncomingRequest,
-        timer: &mut RequestTimer,
-    ) -> Result<sts::StsResponse, ApiError> {
-        let mut action = sts::parse(&request.parts, &request.body)?;
-        timer.set_operation(action.name());
-        let claim = SignatureClaim::parse(&request.parts)?;
-        let mode = self.settings.consistency;
-        let any_node = mode > ReadMode::Lease;
-        let chosen = self
-            .choose_node(request, claim.as_ref(), "sts", any_node)
-            .await?;
-        timer.set_region(&chosen.region);
-        let (upstream_access_key, is_known_upstream) = match (&action, &self.upstream) {
-            (Action::AssumeRole(_) | Action::AssumeRoleWithWebIdentity(..), Some(upstream))
-                if !console::is_for_console(&request.parts) =>
-            {
-                (
-                    upstream.session_access_key(request).await,
-                    upstream.has_role(request).await,
-                )
-            }
-            _ => (None, false),
-        };
-        // No STS action changes the state.
-        let (is_read, client_time_left) = (true, None);
-        let mut attempt = Attempt::first(chosen, is_read, client_time_left);
-        loop {
-            if let Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _) =
-                &mut action
-            {
-                input.access_key.clone_from(&upstream_access_key);
-                input.is_known_upstream = is_known_upstream;
-            }
-            let work = self.execute_sts_on_node(&attempt.chosen, action, request, claim.as_ref());
-            match attempt.run(&self.regions, work).await {
-                ControlFlow::Break(result) => return result,
-                ControlFlow::Continue(next) => attempt = next,
-            }
-            // The failed attempt consumed the action.
-            action = sts::parse(&request.parts, &request.body)?;
-        }
-    }
-
-    /// Executes an STS request on one node.
-    async fn execute_sts_on_node(
-        &self,
-        chosen: &ChosenNode,
-        action: Action,
-        request: &IncomingRequest,
-        claim: Option<&SignatureClaim<'_>>,
-    ) -> Result<sts::StsResponse, ApiError> {
-        chosen.cross_link_to_node(request).await?;
-        let context = self
-            .authenticate(request, claim, chosen, self.settings.consistency)
-            .await?;
-        let node = &chosen.node;
-        let audit_request = action.for_audit();
-        let role = match &action {
-            Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _) => {
-                input.role_arn.clone()
-            }
-            Action::GetCallerIdentity | Action::GetSessionToken(_) => None,
-        };
-        let result = match action {
-            Action::GetCallerIdentity => {
-                let identity = node.get_caller_identity(&context).await;
-                identity.map(sts::StsResponse::Identity)
-            }
-            Action::AssumeRole(input) => {
-                let assumed = node.assume_role(&context, input).await;
-                assumed.map(sts::StsResponse::Role)
-            }
-            Action::AssumeRoleWithWebIdentity(input, identity) => {
-                let assumed = node.assume_role(&context, input).await;
-                assumed.map(|role| sts::StsResponse::WebRole(role, identity))
-            }
-            Action::GetSessionToken(input) => {
-                let session = node.get_session_token(&context, input).await;
-                session.map(sts::StsResponse::Session)
-            }
-        };
-        if let Some(audit) = &chosen.audit {
-            let audit_response = result
-                .as_ref()
-                .map(sts::StsResponse::for_audit)
-                .unwrap_or_default();
-            let (action, parameters) = &audit_request;
-            let call = QueryCall {
-                service: "sts",
-                read_only: true,
-                action,
-                role: role.as_deref().filter(|_| result.is_ok()),
-                request,
-                context: &context,
-                parameters,
-                response: &audit_response,
-                error: result.as_ref().err(),
-            };
-            audit.query(call).await?;
-        }
-        // For injected network faults, an STS response counts as an empty response to a read.
-        let (length, is_write) = (0, false);
-        chosen
-            .cross_link_to_client(request, length, is_write)
-            .await?;
-        result
-    }
-
     /// Waits until the gate lets requests use a Region.
     async fn wait_for_region(&self, region: Option<&str>) -> Result<(), ApiError> {
         match self.gate.clone().and_then(|gate| gate.prepare(region)) {
@@ -502,10 +370,7 @@ impl Endpoint {
             .verifier
             .identify(request, claim, accepted, chosen.node.credentials());
         let mut caller = match signer.await? {
-            Some(signer) => {
-                unverified_caller::reject_via_service(headers)?;
-                signer
-            }
+            Some(signer) => signer,
             None if let (Some(upstream), Some(claim)) = (&self.upstream, claim)
                 && upstream.has_issued(claim.access_key()) =>
             {
@@ -516,12 +381,7 @@ impl Endpoint {
                 let scope = request.parts.extensions.get::<RequestScope>();
                 let default = scope.map_or(self.settings.default_account, |scope| scope.account);
                 let credentials = chosen.node.credentials();
-                let mut caller =
-                    unverified_caller::caller(claim, default, &chosen.region, credentials)?;
-                caller
-                    .conditions
-                    .extend(unverified_caller::conditions(headers, &chosen.region)?);
-                caller
+                unverified_caller::caller(claim, default, &chosen.region, credentials)?
             }
         };
         let access_key = claim.map(SignatureClaim::access_key);
@@ -536,6 +396,14 @@ impl Endpoint {
         details.source_ip = client.source;
         details.user_agent = client.user_agent.map(str::to_owned);
         details.secure = client.tls.is_some();
+        if let Some(call) = ServiceCall::from_headers(headers) {
+            caller = match accepted {
+                AcceptedCredentials::Any => call
+                    .apply_to(caller, &chosen.region)
+                    .map_err(ApiError::validation)?,
+                AcceptedCredentials::Declared => return Err(service_call::not_allowed()),
+            };
+        }
         // An injected lag makes the node serve stale reads, unless the client chose the read mode itself.
         let is_lagging = chosen.node.is_lagging()
             && (!headers.contains_key(CONSISTENCY_HEADER)
@@ -576,6 +444,63 @@ impl Endpoint {
             execute,
         )
         .await
+    }
+
+    /// Responds to an STS or IAM request, subject to the API faults if `meets_faults` is set.
+    async fn respond_to_sts_or_iam(
+        &self,
+        request: &IncomingRequest,
+        meets_faults: bool,
+    ) -> Response<Full<Bytes>> {
+        let is_iam = keyrum_server::iam::is_iam_request(&request.parts, &request.body);
+        let execute = async {
+            if is_iam {
+                self.respond_to_iam(request).await
+            } else {
+                self.respond_to_sts(request).await
+            }
+        };
+        let Some(faults) = self
+            .api_faults
+            .as_ref()
+            .filter(|faults| meets_faults && faults.has_active())
+        else {
+            return execute.await;
+        };
+        let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+        let region = requested_region(request, claim.as_ref()).filter(|_| !is_iam);
+        // If the Region fails to start, executing the request reports the error.
+        let _ = self.wait_for_region(region).await;
+        let names = async { self.resolve_caller_names(request).await.unwrap_or_default() };
+        let region = self.regions.find_region(region);
+        api_faults::intercept_query(
+            faults,
+            request,
+            region,
+            &self.request_metrics,
+            names,
+            execute,
+        )
+        .await
+    }
+
+    /// Authenticates an STS or IAM request without executing it, and returns the names of its caller.
+    async fn resolve_caller_names(
+        &self,
+        request: &IncomingRequest,
+    ) -> Result<KeyAndCallerNames, ApiError> {
+        let claim = SignatureClaim::parse(&request.parts)?;
+        let chosen = if keyrum_server::iam::is_iam_request(&request.parts, &request.body) {
+            self.first_region_node().await?
+        } else {
+            let any_node = true;
+            self.choose_node(request, claim.as_ref(), "sts", any_node)
+                .await?
+        };
+        let context = self
+            .authenticate(request, claim.as_ref(), &chosen, ReadMode::Local)
+            .await?;
+        Ok(KeyAndCallerNames::of_caller(&context.caller))
     }
 
     async fn respond_with_metrics(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
@@ -624,12 +549,15 @@ impl Handler for Endpoint {
                         None => self.respond_to_kms(operation, &request).await,
                     }
                 }
-                (Ok(Route::Sts), _)
-                    if keyrum_server::iam::is_iam_request(&request.parts, &request.body) =>
-                {
-                    self.respond_to_iam(&request).await
+                (Ok(Route::Sts), _) if request.parts.headers.contains_key(RESOLVE_NAMES_HEADER) => {
+                    match Box::pin(self.resolve_caller_names(&request)).await {
+                        Ok(names) => json_response(names.to_json()),
+                        Err(error) => error_response(&error),
+                    }
                 }
-                (Ok(Route::Sts), _) => self.respond_to_sts(&request).await,
+                (Ok(Route::Sts), _) => {
+                    Box::pin(self.respond_to_sts_or_iam(&request, !is_from_console)).await
+                }
                 (Ok(Route::Metrics), _) => self.respond_with_metrics(&request).await,
                 (Ok(Route::Liveness), _) => hook_response(health::liveness()),
                 (Ok(Route::Health), Some(hooks)) => hook_response(hooks.health().await),

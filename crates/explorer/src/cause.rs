@@ -227,6 +227,9 @@ impl Cause {
                 format!("An operator moved the primary Region before {operation}.")
             }
             Fault::KeyDisabled => format!("An operator disabled the key before {operation}."),
+            Fault::SessionExpired => {
+                format!("The command's role session expired before {operation}.")
+            }
             Fault::Burst => format!(
                 "{operation} was throttled for longer than an SDK retries, and then KMS recovered."
             ),

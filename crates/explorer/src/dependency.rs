@@ -21,6 +21,11 @@ pub(crate) fn is_cryptographic(operation: &str) -> bool {
     Operation::from_name(operation).is_some_and(Operation::is_cryptographic)
 }
 
+/// Returns whether an operation is one of the two STS operations that the explorer treats as calls.
+pub(crate) fn assumes_role(operation: &str) -> bool {
+    matches!(operation, "AssumeRole" | "AssumeRoleWithWebIdentity")
+}
+
 /// Returns whether an operation starts a transient state, such as `Creating` or `CONNECTING`.
 pub(crate) fn starts_transition(operation: &str) -> bool {
     matches!(

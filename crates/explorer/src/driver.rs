@@ -219,6 +219,9 @@ impl<'o> Explorer<'o> {
                 setup = Some(run);
             }
             session.save(setup).await?;
+            if let Some(role) = &options.role {
+                session.act_as(role).await?;
+            }
         }
         output::print_stderr("keyrum: running the command twice without faults");
         let settings = RunSettings {

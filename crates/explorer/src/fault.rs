@@ -22,6 +22,7 @@ pub enum Fault {
     KeyRotated,
     PrimaryMoved,
     KeyDisabled,
+    SessionExpired,
     Burst,
     Slow,
     Outage,
@@ -31,7 +32,7 @@ pub enum Fault {
 
 impl Fault {
     /// All faults, in the order of the matrix.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Throttle,
         Self::ErrorBefore,
         Self::ErrorAfter,
@@ -43,6 +44,7 @@ impl Fault {
         Self::KeyRotated,
         Self::PrimaryMoved,
         Self::KeyDisabled,
+        Self::SessionExpired,
         Self::Burst,
         Self::Slow,
         Self::Outage,
@@ -60,7 +62,7 @@ impl Fault {
         self.is_outage()
             || matches!(
                 self,
-                Self::KeyDisabled | Self::Burst | Self::Slow | Self::Silence
+                Self::KeyDisabled | Self::SessionExpired | Self::Burst | Self::Slow | Self::Silence
             )
     }
 
@@ -84,6 +86,7 @@ impl Fault {
             Self::KeyRotated => "key-rotated",
             Self::PrimaryMoved => "primary-moved",
             Self::KeyDisabled => "key-disabled",
+            Self::SessionExpired => "session-expired",
             Self::Burst => "burst",
             Self::Slow => "slow",
             Self::Outage => "outage",
@@ -110,6 +113,9 @@ impl Fault {
             Self::KeyRotated => "The key is rotated after the call",
             Self::PrimaryMoved => "An operator makes a replica the primary key before the call",
             Self::KeyDisabled => "An operator disables the key before the call",
+            Self::SessionExpired => {
+                "The role session that the command has assumed expires before the call"
+            }
             Self::Burst => {
                 "The call is throttled until the SDK has run out of retries, and then KMS recovers"
             }

@@ -272,7 +272,8 @@ impl CallIdentity {
     /// Returns a short description that distinguishes the call from other calls of the same operation. `details` are
     /// the values that distinguish it from calls with the same identity.
     pub(crate) fn detail(&self, details: &Parameters) -> String {
-        const SHOWN: [&str; 5] = [
+        const SHOWN: [&str; 6] = [
+            "RoleName",
             "AliasName",
             "KeyId",
             "Description",

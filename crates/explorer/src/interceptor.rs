@@ -17,7 +17,7 @@ use keyrum_control::controller::LocalCluster;
 use keyrum_control::faults::{FaultInjector, FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
 use keyrum_control::propagation;
-use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog};
+use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog, query_operation};
 use keyrum_endpoint::hook_response;
 use keyrum_lab::experiment::is_write;
 use keyrum_lab::runner::recording_endpoint::{body_bytes, credentials, operation};
@@ -25,8 +25,10 @@ use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::http::client::exchange;
 use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, cancellable};
+use keyrum_server::metrics::error_of;
 use keyrum_server::protocol::model::Model;
 use keyrum_server::sigv4::SignatureClaim;
+use keyrum_server::sts;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -34,7 +36,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::ClusterAddress;
-use crate::dependency::{reverses_earlier_call, starts_transition};
+use crate::dependency::{assumes_role, reverses_earlier_call, starts_transition};
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
 use crate::observations::{Action, RunObservations, SLOW_DELAY};
@@ -98,8 +100,8 @@ pub(crate) struct Effects {
     has_ended: watch::Sender<bool>,
 }
 
-/// A KMS call in progress. If it is dropped without a response, its client has stopped waiting.
-struct KmsCall<'i> {
+/// A call in progress. If it is dropped without a response, its client has stopped waiting.
+struct ApiCall<'i> {
     interceptor: &'i Interceptor,
     request: IncomingRequest,
     /// The request's parameters, with the secrets redacted.
@@ -110,7 +112,7 @@ struct KmsCall<'i> {
     has_response: bool,
 }
 
-impl Drop for KmsCall<'_> {
+impl Drop for ApiCall<'_> {
     fn drop(&mut self) {
         if let Some(position) = self.position.filter(|_| !self.has_response) {
             let now = self.interceptor.started_at.elapsed();
@@ -126,9 +128,14 @@ impl Drop for KmsCall<'_> {
 type HttpResponse = Response<Full<Bytes>>;
 
 impl Interceptor {
-    /// Handles a KMS call: records it, forwards it to the cluster, and injects a fault if one is due.
-    async fn handle_kms(&self, operation: &str, mut request: IncomingRequest) -> HttpResponse {
-        let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+    /// Handles a KMS call or one that assumes a role: records it, forwards it to the cluster, and injects a fault if one is due.
+    async fn handle_call(&self, operation: &str, mut request: IncomingRequest) -> HttpResponse {
+        let body: Value = match sts::parameter(&request.parts, &request.body, "RoleArn")
+            .filter(|_| assumes_role(operation))
+        {
+            Some(arn) => json!({ "RoleName": arn.rsplit('/').next() }),
+            None => serde_json::from_slice(&request.body).unwrap_or_default(),
+        };
         let input = self.recorder.redact(&body);
         let mut observed = self.observe(operation, &request, &input);
         let data = body["Plaintext"].as_str().or(body["Message"].as_str());
@@ -163,7 +170,7 @@ impl Interceptor {
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
             self.effects.log.set_fault(ticket, FAULT_NUMBER);
         }
-        let mut call = KmsCall {
+        let mut call = ApiCall {
             interceptor: self,
             request,
             input,
@@ -185,7 +192,11 @@ impl Interceptor {
             self.effects.log.end(ticket, &response);
         }
         let (status, body) = (response.status(), json_body(&response).await);
-        let error = body["__type"].as_str().unwrap_or(status.as_str());
+        let sts_error = error_of(&response);
+        let error = body["__type"]
+            .as_str()
+            .or(sts_error.as_deref())
+            .unwrap_or(status.as_str());
         let error = (!status.is_success()).then(|| error.to_owned());
         let mut observations = lock(&self.observations);
         observations.keys_created += usize::from(operation == "CreateKey" && error.is_none());
@@ -220,7 +231,7 @@ impl Interceptor {
     }
 
     /// Executes a call, and records its effects.
-    async fn execute(&self, call: &KmsCall<'_>) -> HttpResponse {
+    async fn execute(&self, call: &ApiCall<'_>) -> HttpResponse {
         let operation = call.observed.summary.operation.as_str();
         let complete_page = lock(&self.effects.complete_page).clone();
         if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
@@ -255,16 +266,18 @@ impl Interceptor {
     }
 
     /// Returns the response to a call that gets a fault.
-    async fn execute_with_fault(&self, call: &KmsCall<'_>, fault: Fault) -> HttpResponse {
-        let error = |name: &str| ApiFaultEffect::Error(name.to_owned());
+    async fn execute_with_fault(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
+        let is_sts = assumes_role(&call.observed.summary.operation);
+        let error = |of_kms: &str, of_sts: &str| {
+            ApiFaultEffect::Error(if is_sts { of_sts } else { of_kms }.to_owned())
+        };
+        let internal_error = error("KMSInternalException", "InternalFailure");
         // The error that the client receives, and the response that it replaces if the call was executed.
         let (effect, replaced) = match fault {
-            Fault::Throttle | Fault::Burst => (error("ThrottlingException"), None),
-            Fault::ErrorBefore => (error("KMSInternalException"), None),
-            Fault::ErrorAfter => (
-                error("KMSInternalException"),
-                Some(self.execute(call).await),
-            ),
+            Fault::Throttle | Fault::Burst => (error("ThrottlingException", "Throttling"), None),
+            Fault::ErrorBefore => (internal_error, None),
+            Fault::SessionExpired => (error("ExpiredTokenException", "ExpiredToken"), None),
+            Fault::ErrorAfter => (internal_error, Some(self.execute(call).await)),
             Fault::Reset => (ApiFaultEffect::Reset, Some(self.execute(call).await)),
             Fault::Outage | Fault::OutageRefused => {
                 if let Some(partition) = self.region_partition_fault(&call.observed) {
@@ -308,14 +321,14 @@ impl Interceptor {
             effect.injected_error(FAULT_NUMBER, &call.observed.summary.operation, took_effect),
             replaced,
         ) {
-            (Some(injected), _) => injected.respond(None),
+            (Some(injected), _) => injected.respond(&call.request, None),
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
         }
     }
 
     /// Executes a call, and changes its key or alias just before or after it.
-    async fn execute_with_change(&self, call: &KmsCall<'_>, fault: Fault) -> HttpResponse {
+    async fn execute_with_change(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
         let summary = &call.observed.summary;
         // Only the response names the key of every call. Except for `primary-moved`, the call is a read.
         let (response, body) = match fault {
@@ -438,7 +451,7 @@ impl Interceptor {
         let _ = delivered.await;
     }
 
-    /// Handles a request that is not a KMS call.
+    /// Handles a request that never gets a fault.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
         let path = request.parts.uri.path();
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
@@ -567,8 +580,13 @@ fn user_agent(request: &IncomingRequest) -> String {
 impl Handler for Interceptor {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
-            match operation(&request.parts) {
-                Some(operation) => self.handle_kms(&operation, request).await,
+            let sts_operation = || {
+                query_operation(&request)
+                    .map(|known| known.name.to_owned())
+                    .filter(|name| assumes_role(name))
+            };
+            match operation(&request.parts).or_else(sts_operation) {
+                Some(operation) => self.handle_call(&operation, request).await,
                 None => self.handle_control(request).await,
             }
         })

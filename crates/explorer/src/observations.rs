@@ -318,6 +318,7 @@ impl FaultState {
         let is_same_region = call.summary.region == first.summary.region;
         match (self.case.fault, retried_since) {
             (Fault::Outage | Fault::OutageRefused, _) => is_same_region,
+            (Fault::SessionExpired, _) => call.summary.access_key == first.summary.access_key,
             (Fault::StaleRead, _) => first.is_retried_by(call),
             (Fault::Silence, Some(since)) => since < SILENCE_RETRIES_DURATION,
             (Fault::Burst, Some(since)) => since < BURST_DURATION_MAX,

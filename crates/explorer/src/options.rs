@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyrum_control::role_session::SessionRequest;
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_lab::formatting::shell_quote;
 
@@ -18,6 +19,7 @@ pub struct ExploreOptions {
     pub command: Vec<OsString>,
     pub setup: Option<String>,
     pub check: Option<String>,
+    pub role: Option<SessionRequest>,
     pub exclude: Vec<CallPattern>,
     pub calls: Vec<CallPattern>,
     pub faults: Vec<Fault>,
@@ -108,6 +110,17 @@ impl ExploreOptions {
         flags.extend(self.forward.iter().map(|url| format!("--forward={url}")));
         flags.extend(self.setup.iter().map(|setup| format!("--setup={setup}")));
         flags.extend(self.check.iter().map(|check| format!("--check={check}")));
+        if let Some(SessionRequest {
+            role, source_arn, ..
+        }) = &self.role
+        {
+            flags.push(format!("--role={role}"));
+            flags.extend(
+                source_arn
+                    .iter()
+                    .map(|arn| format!("--role-source-arn={arn}")),
+            );
+        }
         flags.extend(self.bind.map(|bind| format!("--bind={bind}")));
         flags.extend(self.port.map(|port| format!("--port={port}")));
         if let Some((call, fault)) = parent {

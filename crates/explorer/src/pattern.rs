@@ -9,7 +9,7 @@ use keyrum_control::Failure;
 use keyrum_endpoint::api_faults::operation_named;
 use keyrum_types::text;
 
-use crate::dependency::is_cryptographic;
+use crate::dependency::{assumes_role, is_cryptographic};
 use crate::fault::Fault;
 
 /// The pattern for all cryptographic operations.
@@ -30,7 +30,7 @@ impl FromStr for CallPattern {
                     .to_owned(),
             ),
         };
-        if !operation.contains('*') && operation != CRYPTOGRAPHIC {
+        if !operation.contains('*') && operation != CRYPTOGRAPHIC && !assumes_role(operation) {
             operation_named(operation).map_err(|error| error.to_string())?;
         }
         Ok(Self(text.to_owned()))

@@ -11,7 +11,7 @@ use keyrum_lab::experiment::is_write;
 
 use crate::ExploreOptions;
 use crate::dependency::{
-    is_cryptographic, needs_primary, reverses_earlier_call, starts_transition,
+    assumes_role, is_cryptographic, needs_primary, reverses_earlier_call, starts_transition,
 };
 use crate::distinct::{CallMatcher, DistinctCall, distinct_calls};
 use crate::fault::Fault;
@@ -237,6 +237,7 @@ impl<'r> Planner<'r> {
                     Fault::ErrorAfter => is_write(&observed.summary.operation),
                     Fault::StaleRead => hidden_write.is_some(),
                     Fault::SlowTransition => starts_transition(&observed.summary.operation),
+                    Fault::SessionExpired => uses_own_session(run, position),
                     Fault::ShortPage => observed.exchange.has_items,
                     Fault::Silence => {
                         !observed.exchange.is_self_managed && self.is_first_of_client(run, position)
@@ -320,6 +321,14 @@ impl<'r> Planner<'r> {
             _ => uses_key,
         }
     }
+}
+
+/// Returns whether a call uses a session that the command may have assumed itself, and could therefore renew.
+fn uses_own_session(run: &[ObservedCall], position: usize) -> bool {
+    let has_assumed = run[..position]
+        .iter()
+        .any(|call| assumes_role(&call.summary.operation));
+    has_assumed && run[position].summary.access_key.starts_with("ASIA")
 }
 
 /// Returns the connection of a call, if it identifies a client. A client with concurrent calls has several.

@@ -17,6 +17,7 @@ use hyper::body::Bytes;
 use keyrum_control::Failure;
 use keyrum_control::discovery::client_environment::{ClientEnvironment, EXPLORE_VARIABLE};
 use keyrum_control::http::{HttpError, respond};
+use keyrum_control::role_session::SessionRequest;
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
 use keyrum_endpoint::hook_response;
 use keyrum_lab::experiment::{Call, Experiment, OutputLine};
@@ -210,6 +211,7 @@ impl ExploreSession {
             endpoint: format!("http://{address}"),
             regions: cluster.address.regions()?,
             data: Some(cluster.address.data_dir.clone()),
+            session: None,
         }
         .with_first_use(|name| cluster.first_use_region(name));
         Ok(Self {
@@ -249,6 +251,16 @@ impl ExploreSession {
         Ok(())
     }
 
+    /// Makes later commands run as a role of the saved state.
+    pub(crate) async fn act_as(&mut self, role: &SessionRequest) -> Result<(), Failure> {
+        let session = role.send(&self.cluster.url.to_string()).await?;
+        let account = session.arn.split(':').nth(4).unwrap_or_default();
+        self.accounts
+            .insert(session.access_key.clone(), account.to_owned());
+        self.environment.session = Some(session);
+        Ok(())
+    }
+
     /// Restores the saved state, and runs a command and its check.
     pub(crate) async fn run(
         &mut self,
@@ -264,7 +276,8 @@ impl ExploreSession {
         let (resets, mut reset_requests) = mpsc::unbounded_channel();
         let interceptor = self.install_interceptor(&recorder, resets, settings.case);
 
-        let mut running = self.start(command, &recorder, settings.echo_output)?;
+        let mut running =
+            self.start(command, &self.environment, &recorder, settings.echo_output)?;
         let status = self
             .wait(
                 &mut running,
@@ -286,7 +299,13 @@ impl ExploreSession {
         if let Some(check) = settings.check {
             interceptor.heal().await;
             lock(&interceptor.observations).timeout_start = interceptor.started_at.elapsed();
-            let mut running = self.start(&shell(check), &recorder, settings.echo_output)?;
+            // The check must see all harm, whatever the command's role may see.
+            let environment = ClientEnvironment {
+                session: None,
+                ..self.environment.clone()
+            };
+            let mut running =
+                self.start(&shell(check), &environment, &recorder, settings.echo_output)?;
             let status = self
                 .wait(
                     &mut running,
@@ -346,10 +365,11 @@ impl ExploreSession {
     fn start(
         &self,
         command: &[OsString],
+        environment: &ClientEnvironment,
         recorder: &Recorder,
         echo_output: bool,
     ) -> Result<GuardedCommand, Failure> {
-        let mut prepared = program::prepare(command, &self.environment)?;
+        let mut prepared = program::prepare(command, environment)?;
         prepared.env(EXPLORE_VARIABLE, &self.ready_file);
         prepared.env(JOB_VARIABLE, self.job.to_string());
         Ok(GuardedCommand::start(prepared, recorder, echo_output)?)

@@ -95,7 +95,7 @@ impl VerdictRules<'_> {
         let is_repetition = |call: &&ObservedCall| call.has_parameters_of(&calls[0]);
         match fault {
             Fault::Silence if !calls[0].exchange.has_ended => Some(Cause::NoTimeout),
-            Fault::KeyDisabled => Some(Cause::EndlessRetry),
+            Fault::KeyDisabled | Fault::SessionExpired => Some(Cause::EndlessRetry),
             // Waiting for the end of an outage can be intended, so it counts only where the user asks about harm.
             Fault::Outage | Fault::OutageRefused if self.options.check.is_some() => {
                 (calls.iter().filter(is_repetition).count() >= ENDLESS_ATTEMPTS)
@@ -108,7 +108,10 @@ impl VerdictRules<'_> {
     /// Returns whether a failure is one that the command must avoid.
     fn is_finding(&self, cause: &Cause, run: &CommandRun, case: &PlannedCase) -> bool {
         let must_fail_over = |case: &PlannedCase| {
-            case.fault.is_lasting() && any_matches(&self.options.must_fail_over, &case.call.id)
+            // No other Region accepts an expired session either.
+            case.fault.is_lasting()
+                && case.fault != Fault::SessionExpired
+                && any_matches(&self.options.must_fail_over, &case.call.id)
         };
         if run.status.is_none() && !is_in_outage(case) {
             return true;

@@ -27,9 +27,11 @@ mod lab;
 mod log;
 pub(crate) mod parser;
 mod policy;
+mod role;
 mod test;
 mod xks;
 
+pub(crate) use self::role::{CreateSession, RoleArgs};
 pub(crate) use bundle::{CreateBundle, UnpackBundle};
 pub(crate) use cluster::{
     AddNode, AddRegion, BackUpCluster, Certs, Cluster, ClusterSelector, NodeTarget, RemoveNode,
@@ -270,6 +272,8 @@ pub(crate) struct Env {
     #[arg(long, value_enum, default_value = "sh")]
     pub(crate) shell: ShellSyntax,
     #[command(flatten)]
+    pub(crate) role: RoleArgs,
+    #[command(flatten)]
     pub(crate) cluster: ClusterSelector,
 }
 
@@ -421,6 +425,11 @@ pub(crate) enum Identity {
         #[command(flatten)]
         cluster: ClusterSelector,
     },
+    /// Create a session of a role, as the AWS service that the role trusts would, and print its credentials
+    ///
+    /// The trust policy stays as it is in production, and its conditions apply. A role that trusts no service must trust
+    /// its own account. This works only on a cluster that accepts any credentials.
+    CreateSession(CreateSession),
     /// Enable a disabled access key
     EnableAccessKey {
         /// Access key ID, such as AKIA...

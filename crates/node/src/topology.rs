@@ -94,6 +94,10 @@ pub struct Topology {
     /// different amount.
     #[serde(default, deserialize_with = "wait")]
     pub propagation_delay: Duration,
+    /// Whether `propagation_delay` hides earlier writes from writes too, so that a write to a new key can fail with
+    /// NotFoundException, as on AWS.
+    #[serde(default)]
+    pub propagation_affects_writes: bool,
     /// The minimum time for which a multi-Region key stays in the state Creating or Updating, and a custom key store in
     /// CONNECTING or DISCONNECTING. The range is `"0s"` to `"5m"`.
     #[serde(default, deserialize_with = "wait")]
@@ -353,6 +357,7 @@ impl Topology {
             weakest_reads: default_weakest_reads(),
             allow_origins: Vec::new(),
             propagation_delay: Duration::ZERO,
+            propagation_affects_writes: false,
             hold_transient: Duration::ZERO,
             attestation_root: None,
             key_stores: KeyStoresPlan::default(),
@@ -427,8 +432,15 @@ impl Topology {
         link::simulated_links(&self.links, self.node_round_trip_ms, from)
     }
 
-    /// Fails if a default read mode is weaker than `weakest_reads`.
+    /// Fails if a default read mode is weaker than `weakest_reads`, or if there is no delay to apply to writes.
     fn check_reads(&self) -> Result<(), (ErrorLocation, String)> {
+        if self.propagation_affects_writes && self.propagation_delay.is_zero() {
+            let message = "propagation_affects_writes has no effect without a propagation delay: set one, or remove this";
+            return Err((
+                ErrorLocation::Field("propagation_affects_writes"),
+                message.to_owned(),
+            ));
+        }
         let weakest = self.weakest_reads;
         let nodes = self.regions.iter().flat_map(|region| &region.nodes);
         let mut nodes = nodes.map(|node| {

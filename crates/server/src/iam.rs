@@ -1,18 +1,22 @@
 //! The part of the IAM API that KMS users need, in the AWS Query protocol.
 //!
 //! `operations` lists the operations, and `parameters` validates a request. `call` finds and authorizes the request's
-//! user, role or policy. The other modules implement the operations as edits of that identity, which the service
+//! entity. The other modules implement the operations as edits of an identity, which the service
 //! commits as one transaction.
 //!
 //! Source: IAM API Reference (version 2010-05-08), and its service model in botocore.
 
 mod access_keys;
 mod call;
+mod entity;
+mod groups;
+mod instance_profiles;
 mod operations;
 mod parameters;
 mod permissions;
 mod policies;
 mod principals;
+mod service_linked;
 mod upstream;
 
 use http_body_util::Full;
@@ -20,8 +24,8 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_service::{IdentityError, RequestContext, Service, ServiceError};
-use keyrum_state::Refusal;
-use keyrum_types::Region;
+use keyrum_state::{IdentityName, Refusal};
+use keyrum_types::{AccountId, Region};
 
 use crate::http::RequestUid;
 use crate::protocol::error::ApiError;
@@ -39,8 +43,70 @@ const NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 enum Kind {
     User,
     Role,
+    Group,
+    InstanceProfile,
     Policy,
     Account,
+}
+
+impl Kind {
+    /// Returns the kind as it appears in an ARN.
+    fn resource_type(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Role => "role",
+            Self::Group => "group",
+            Self::InstanceProfile => "instance-profile",
+            Self::Policy => "policy",
+            Self::Account => "account",
+        }
+    }
+
+    /// Returns the names of the members that hold an entity, a list of them, its name and its unique ID.
+    fn members(self) -> KindMembers {
+        let [one, list, name, id] = match self {
+            Self::User | Self::Account => ["User", "Users", "UserName", "UserId"],
+            Self::Role => ["Role", "Roles", "RoleName", "RoleId"],
+            Self::Group => ["Group", "Groups", "GroupName", "GroupId"],
+            Self::InstanceProfile => [
+                "InstanceProfile",
+                "InstanceProfiles",
+                "InstanceProfileName",
+                "InstanceProfileId",
+            ],
+            Self::Policy => ["Policy", "Policies", "PolicyName", "PolicyId"],
+        };
+        KindMembers {
+            one,
+            list,
+            name,
+            id,
+        }
+    }
+
+    fn identity_name(self, account: AccountId, name: &str) -> IdentityName {
+        let name = name.to_owned();
+        match self {
+            Self::User => IdentityName::User(account, name),
+            Self::Role => IdentityName::Role(account, name),
+            Self::Group => IdentityName::Group(account, name),
+            Self::InstanceProfile => IdentityName::InstanceProfile(account, name),
+            Self::Policy => IdentityName::Policy(account, name),
+            Self::Account => IdentityName::Account(account),
+        }
+    }
+}
+
+struct KindMembers {
+    one: &'static str,
+    list: &'static str,
+    name: &'static str,
+    id: &'static str,
+}
+
+/// Returns the names of the IAM operations that Keyrum implements.
+pub fn operation_names() -> impl Iterator<Item = &'static str> {
+    operations::names()
 }
 
 /// Returns whether a request of the Query protocol is for IAM.
@@ -86,9 +152,9 @@ impl Request {
             .is_none_or(|version| version == API_VERSION);
         let operation = operations::find(&action).filter(|_| is_known_version).ok_or_else(|| {
             let message = format!(
-                "Keyrum does not implement the IAM operation {action:.64}. It serves users, roles, access keys, \
-                 policies and tags in version {API_VERSION} of the API. For the rest of IAM, run another emulator \
-                 behind `keyrum dev --forward URL --enforce-iam`."
+                "Keyrum does not implement the IAM operation {action:.64}. It serves users, groups, roles, instance \
+                 profiles, access keys, policies and tags in version {API_VERSION} of the API. For the rest of IAM, \
+                 run another emulator behind `keyrum dev --forward URL --enforce-iam`."
             );
             ApiError::client("InvalidAction", message)
         })?;
@@ -141,7 +207,9 @@ pub(crate) async fn execute(
                 Refusal::TooManyIdentities { .. } => conflict("LimitExceeded", message),
                 Refusal::NotReconciled { .. } => conflict("KeyrumNotReconciled", message),
                 Refusal::IdentityIdTaken { .. } => conflict("EntityAlreadyExists", message),
-                Refusal::InvalidIdentity { .. } if request.name() == "DeletePolicy" => {
+                Refusal::InvalidIdentity { .. }
+                    if matches!(request.name(), "DeletePolicy" | "DeleteGroup") =>
+                {
                     conflict("DeleteConflict", message)
                 }
                 Refusal::InvalidIdentity { .. } => invalid_input(message),

@@ -18,6 +18,7 @@ mod operations;
 pub mod paths;
 pub mod protocol;
 mod request_feed;
+pub mod service_call;
 pub mod sigv4;
 pub mod sts;
 

@@ -11,7 +11,8 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_service::{
-    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
+    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError,
+    TemporaryCredentials,
 };
 
 mod web_identity;
@@ -22,9 +23,10 @@ use crate::protocol::json::ObjectWriter;
 use crate::protocol::query::{
     self, Form, Member, form, formatted_response, parse_list, parse_tags, request_id,
 };
-use crate::sigv4::iso_date;
+use crate::service_call;
+use crate::sigv4::{AcceptedCredentials, iso_date};
 
-pub use crate::protocol::query::{Format, escape};
+pub use crate::protocol::query::{Format, escape, percent_encode};
 pub use web_identity::WebIdentity;
 
 /// The only version of the STS API.
@@ -32,6 +34,9 @@ const API_VERSION: &str = "2011-06-15";
 const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// The error name for an unknown action.
 pub const INVALID_ACTION: &str = "InvalidAction";
+
+/// Keyrum's own action, which assumes a role as the AWS service that the role trusts.
+pub const CREATE_SESSION: &str = "KeyrumCreateSession";
 
 /// The result of GetCallerIdentity.
 pub struct CallerIdentity {
@@ -65,6 +70,24 @@ impl Action {
             Self::AssumeRoleWithWebIdentity(..) => "AssumeRoleWithWebIdentity",
             Self::GetSessionToken(_) => "GetSessionToken",
         }
+    }
+
+    /// Returns the action without the claims that nothing verifies, unless the endpoint accepts any caller anyway.
+    pub fn limited_to(mut self, accepted: AcceptedCredentials) -> Result<Self, ApiError> {
+        let (Self::AssumeRole(input) | Self::AssumeRoleWithWebIdentity(input, _)) = &mut self
+        else {
+            return Ok(self);
+        };
+        match (accepted, &mut input.applicant) {
+            (AcceptedCredentials::Any, _) | (_, Applicant::Caller) => {}
+            (AcceptedCredentials::Declared, Applicant::WebIdentity(claims)) => {
+                *claims = Err(StsError::NoIdentityProvider)
+            }
+            (AcceptedCredentials::Declared, Applicant::TrustedService(_)) => {
+                return Err(service_call::not_allowed());
+            }
+        }
+        Ok(self)
     }
 
     /// Returns the action's name and its parameters as JSON, for an audit record. The JSON is empty if there are no
@@ -154,6 +177,11 @@ impl StsResponse {
     }
 }
 
+/// Returns a parameter of an STS or IAM request.
+pub fn parameter(parts: &Parts, body: &[u8], name: &str) -> Option<String> {
+    form(parts, body).remove(name)
+}
+
 /// Parses an STS request.
 pub fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
     let form = form(parts, body);
@@ -163,12 +191,10 @@ pub fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
         ("AssumeRole", "" | API_VERSION) => parse_assume_role(&form).map(Action::AssumeRole),
         ("AssumeRoleWithWebIdentity", "" | API_VERSION) => {
             let identity = WebIdentity::parse(member("WebIdentityToken"))?;
-            let input = AssumeRoleInput {
-                by_web_identity: true,
-                ..parse_assume_role(&form)?
-            };
+            let input = identity.apply_to(parse_assume_role(&form)?);
             Ok(Action::AssumeRoleWithWebIdentity(input, identity))
         }
+        (CREATE_SESSION, "" | API_VERSION) => parse_create_session(&form).map(Action::AssumeRole),
         ("GetSessionToken", "" | API_VERSION) => {
             reject_mfa(&form)?;
             Ok(Action::GetSessionToken(GetSessionTokenInput {
@@ -185,6 +211,39 @@ pub fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
             format!("Could not find operation {action} for version {version}"),
         )),
     }
+}
+
+fn parse_create_session(form: &Form) -> Result<AssumeRoleInput, ApiError> {
+    let known = [
+        "Action",
+        "Version",
+        "Role",
+        "SourceArn",
+        "RoleSessionName",
+        "DurationSeconds",
+    ];
+    if let Some(name) = form.keys().find(|name| !known.contains(&name.as_str())) {
+        let known = known[2..].join(", ");
+        return Err(ApiError::validation(format!(
+            "{CREATE_SESSION} has no parameter {name:.64}. It takes {known}."
+        )));
+    }
+    let source_arn = form.get("SourceArn");
+    source_arn
+        .map(|arn| service_call::source_account(arn))
+        .transpose()
+        .map_err(ApiError::validation)?;
+    Ok(AssumeRoleInput {
+        role_arn: form.get("Role").cloned(),
+        session_name: Some(
+            form.get("RoleSessionName")
+                .map_or("keyrum", String::as_str)
+                .to_owned(),
+        ),
+        duration_seconds: parse_number(form, "DurationSeconds")?,
+        applicant: Applicant::TrustedService(source_arn.cloned()),
+        ..AssumeRoleInput::default()
+    })
 }
 
 fn parse_assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
@@ -327,7 +386,10 @@ pub(crate) fn api_error(
             ApiError::client("MalformedPolicyDocument", text)
         }
         StsError::TooLarge(_) => ApiError::client("PackedPolicyTooLarge", text),
-        StsError::NoIdentityProvider => ApiError::client("InvalidIdentityToken", text),
+        StsError::NoIdentityProvider | StsError::InvalidToken(_) => {
+            ApiError::client("InvalidIdentityToken", text)
+        }
+        StsError::ExpiredToken { .. } => ApiError::client(query::EXPIRED_WEB_IDENTITY, text),
         StsError::NoSessionKey => ApiError::server("InternalFailure", text),
         StsError::Service(error) => other(error),
     }

@@ -97,7 +97,8 @@ pub use operations::rotation::{
 };
 pub use operations::signing::{SignInput, SignOutput, VerifyInput, VerifyOutput};
 pub use operations::sts::{
-    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
+    Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError,
+    TemporaryCredentials, WebIdentityClaims,
 };
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
 pub use request::attestation::{RecipientInput, SecretOutput};
@@ -143,6 +144,8 @@ pub struct Settings {
     pub has_identity_file: bool,
     /// The accounts in which no user or role falls back to the root user.
     pub enforcement: Enforcement,
+    /// Whether a write fails if it depends on an earlier one that the propagation delay still hides.
+    pub propagation_affects_writes: bool,
     /// The limits on each account's requests per second. `None` means no limits.
     pub request_quotas: Option<Arc<RequestQuotas>>,
     /// The storage for the versions of the domain key. `None` keeps them in memory.

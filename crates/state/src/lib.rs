@@ -76,8 +76,8 @@ pub use operations::policy::POLICY_BYTES_MAX;
 pub use operations::rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
 pub use operations::tag::TAGS_PER_KEY_MAX;
 pub use records::caller::{
-    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_IDENTITY, TRANSITIVE_TAGS,
-    UNDECLARED_ROLE,
+    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY,
+    TRANSITIVE_TAGS, UNDECLARED_ROLE,
 };
 pub use records::channel::Channel;
 pub use records::domain_key::{
@@ -90,6 +90,7 @@ pub use records::family::{
 };
 pub use records::feature_level::{FEATURE_LEVEL_SUPPORTED, Feature};
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
+pub use records::group::{Group, InstanceProfile};
 pub use records::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState,
     IdentityUpdate, Role, SessionKey, User, access_key_secret_name, session_key_secret_name,
@@ -108,6 +109,7 @@ pub use refusal::Refusal;
 pub use replay::{Replay, ReplayDigests, ReplayError};
 pub use state::State;
 pub use state::identities::AccessKeyOwner;
+pub use state::managed_policies::AppliedPolicy;
 
 use authorization::access::{Call, require_caller, require_internal};
 use command::Proposer;

@@ -12,7 +12,7 @@ mod grantee_index;
 mod grants;
 pub(crate) mod identities;
 mod key_stores;
-mod managed_policies;
+pub(crate) mod managed_policies;
 mod map_types;
 mod queries;
 

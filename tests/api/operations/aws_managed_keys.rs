@@ -104,7 +104,7 @@ async fn only_its_service_can_use_a_managed_key() {
     assert_api_error(
         invalid_service,
         "ValidationException",
-        "The header x-keyrum-via-service must be a service name such as s3.",
+        "The service to call through (x-keyrum-via-service) must be a name such as s3.",
     );
 }
 

@@ -77,7 +77,9 @@ impl Principals {
         let is_named_directly = is_named(PrincipalMatch::Direct);
         match requester.kind {
             _ if self.named.contains(&NamedPrincipal::Anyone) => true,
-            PrincipalKind::Root | PrincipalKind::Service => is_named_directly,
+            PrincipalKind::Root | PrincipalKind::Service | PrincipalKind::WebIdentity => {
+                is_named_directly
+            }
             PrincipalKind::User | PrincipalKind::FederatedUser => {
                 is_named_directly && is_named(PrincipalMatch::Account)
             }
@@ -354,8 +356,9 @@ fn parse_principals(
                         "Service" if !text.is_empty() => {
                             named.push(NamedPrincipal::Service(text.to_owned()));
                         }
-                        // Identity providers never call KMS.
-                        "Federated" if !text.is_empty() => {}
+                        "Federated" if !text.is_empty() => {
+                            named.push(NamedPrincipal::Federated(text.to_owned()));
+                        }
                         _ => return Err(MalformedPolicy::InvalidPrincipals),
                     }
                 }

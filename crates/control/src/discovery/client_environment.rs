@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use keyrum_types::Region;
 use tokio::process::Command;
 
+use crate::role_session::RoleSession;
+
 /// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
 pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
@@ -17,10 +19,15 @@ pub const ENDPOINT_VARIABLE: &str = "KEYRUM_ENDPOINT";
 /// addresses. Test packages and `keyrum` commands then use the endpoint in that file.
 pub const EXPLORE_VARIABLE: &str = "KEYRUM_EXPLORE_READY_FILE";
 
+/// The variable that holds the access key ID of a session that Keyrum has put into the environment. Unlike the user's own
+/// credentials, such a session is not kept for the next command or cluster.
+const SESSION_VARIABLE: &str = "KEYRUM_SESSION_KEY";
+
 /// The variables from which AWS clients read their Region. Some clients read only one of them.
 const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 
 /// The settings that a child process receives through its environment.
+#[derive(Clone)]
 pub struct ClientEnvironment {
     /// The URL of the cluster's endpoint.
     pub endpoint: String,
@@ -28,6 +35,8 @@ pub struct ClientEnvironment {
     pub regions: Vec<Region>,
     /// The data directory, or `None` if `keyrum` commands should find the cluster by its endpoint.
     pub data: Option<PathBuf>,
+    /// The session whose credentials replace the caller's own.
+    pub session: Option<RoleSession>,
 }
 
 impl ClientEnvironment {
@@ -78,9 +87,30 @@ impl ClientEnvironment {
             variables.push((name, Some(kept.unwrap_or(&self.regions[0]).as_str().into())));
         }
         let credentials = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-        if credentials.iter().any(|name| value_of(name).is_none()) {
+        let has_earlier_session =
+            value_of(SESSION_VARIABLE).is_some_and(|key| value_of(credentials[0]) == Some(key));
+        if let Some(session) = &self.session {
+            let names = [
+                credentials[0],
+                credentials[1],
+                "AWS_SESSION_TOKEN",
+                SESSION_VARIABLE,
+            ];
+            let values = [
+                &session.access_key,
+                &session.secret,
+                &session.token,
+                &session.access_key,
+            ];
+            variables.extend(
+                names
+                    .into_iter()
+                    .zip(values.map(|value| Some(value.into()))),
+            );
+        } else if has_earlier_session || credentials.iter().any(|name| value_of(name).is_none()) {
             variables.extend(credentials.map(|name| (name, Some("test".into()))));
             variables.push(("AWS_SESSION_TOKEN", None));
+            variables.extend(has_earlier_session.then_some((SESSION_VARIABLE, None)));
         }
         // This variable would make AWS clients ignore the endpoint variables.
         variables.push(("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", None));

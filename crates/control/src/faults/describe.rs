@@ -135,12 +135,11 @@ pub(super) fn api_fault(active: &ActiveApiFault) -> String {
         ApiFaultEffect::Reset => "a connection reset".to_owned(),
         ApiFaultEffect::Truncate => "a truncated response".to_owned(),
     };
-    text += if fault.operations.is_empty() {
-        " for all operations"
-    } else {
-        " for "
+    text += &match fault.operations.join(", ") {
+        names if names.is_empty() => " for all operations".to_owned(),
+        names if names == "*" => " for all operations of KMS, STS and IAM".to_owned(),
+        names => format!(" for {names}"),
     };
-    text += &fault.operations.join(", ");
     for (prefix, filter) in [
         (" on the key ", &fault.key),
         (" from ", &fault.caller),

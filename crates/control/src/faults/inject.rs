@@ -256,7 +256,10 @@ impl Injection<'_> {
         if let Some(api_effect) = api_effect {
             let api_injection = ApiFaultInjection {
                 number,
-                fault: ApiFault::for_region(api_effect, region),
+                fault: ApiFault {
+                    operations: vec!["*".to_owned()],
+                    ..ApiFault::for_region(api_effect, region)
+                },
                 times: None,
                 for_ms: self.for_ms,
             };

@@ -1,6 +1,8 @@
 //! Describes and validates API faults: which requests a fault matches, and what it does to them.
 //!
-//! A fault can inject only an error that AWS KMS can return for the operation.
+//! A fault can inject only an error that AWS can return for the operation.
+
+use std::collections::BTreeSet;
 
 use keyrum_server::ApiError;
 use keyrum_server::http::Breakage;
@@ -8,20 +10,7 @@ use keyrum_server::protocol::model::{Model, OperationModel};
 use keyrum_types::{Arn, KeyId, Region};
 use serde::{Deserialize, Serialize};
 
-use super::{InjectedError, KeyAndCallerNames, messages};
-
-/// The errors that every operation can return although the service model does not list them, with their HTTP status.
-///
-/// Source: AWS KMS API Reference, "Common Errors".
-const COMMON_ERRORS: [(&str, u16); 7] = [
-    ("AccessDeniedException", 400),
-    ("ExpiredTokenException", 400),
-    ("InternalFailure", 500),
-    ("ServiceUnavailable", 503),
-    ("ThrottlingException", 400),
-    ("UnrecognizedClientException", 400),
-    ("ValidationException", 400),
-];
+use super::{ApiOperation, InjectedError, KeyAndCallerNames, messages};
 
 /// The maximum delay, in milliseconds. It far exceeds any client's timeout.
 const SLOW_MS_MAX: u64 = 300_000;
@@ -51,7 +40,8 @@ pub struct ApiFault {
     /// Whether the fault acts after the request is executed. Otherwise it acts before.
     #[serde(default)]
     pub after_change: bool,
-    /// The operations to match. If empty, the fault matches every operation that can have this effect.
+    /// The operations to match, by name or as `*`, `kms:*`, `sts:*` or `iam:*`. If empty, the fault matches every KMS
+    /// operation that can have this effect, or those of STS and IAM for an error that KMS does not have.
     #[serde(default)]
     pub operations: Vec<String>,
     /// The Region to match. `None` matches all Regions.
@@ -127,19 +117,23 @@ pub fn operation_named(name: &str) -> Result<&'static OperationModel, InvalidApi
     })
 }
 
-/// Returns the HTTP status of an error, or `None` if the operation never returns that error.
-fn error_status(operation: &OperationModel, error: &str) -> Option<u16> {
-    let common = COMMON_ERRORS.iter().find(|(name, _)| *name == error);
-    let modelled = || {
-        let mut errors = operation.errors.iter();
-        let model_error = errors.find(|known| known.name == error)?;
-        Some(if model_error.is_server_error {
-            500
-        } else {
-            400
-        })
-    };
-    common.map(|(_, status)| *status).or_else(modelled)
+/// Returns the operations of KMS, STS and IAM that a name or a pattern such as `sts:*` selects, or an error that suggests
+/// similar names.
+pub fn operations_selected_by(
+    selector: &str,
+) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
+    let all = ApiOperation::all().iter();
+    let selected: Vec<_> = all
+        .clone()
+        .filter(|operation| operation.is_selected_by(selector))
+        .collect();
+    if selected.is_empty() {
+        let hint = suggestion(selector, all.map(|known| known.name));
+        return invalid(format!(
+            "KMS has no operation {selector:?}, and neither has STS or IAM{hint}"
+        ));
+    }
+    Ok(selected)
 }
 
 impl ApiFaultInjection {
@@ -186,62 +180,66 @@ impl ApiFault {
                 "{key:?} is not a key identifier: use a key id, a key ARN, or an alias such as alias/app"
             ));
         }
-        let model = Model::get();
         let mut operations = Vec::new();
-        for name in &self.operations {
-            operations.push(operation_named(name)?);
+        for selector in &self.operations {
+            operations.extend(operations_selected_by(selector)?);
         }
-        if operations.is_empty() {
-            operations = model.operations().iter().collect();
+        if self.operations.is_empty() {
+            operations.extend(ApiOperation::all());
         }
         if let ApiFaultEffect::Error(error) = &self.answer {
             operations = self.operations_returning(error, operations)?;
         }
+        let is_kms = |operation: &&ApiOperation| operation.service == "kms";
+        if self.operations.is_empty() && operations.iter().any(is_kms) {
+            operations.retain(is_kms);
+        }
+        if self.key.is_some() && !operations.iter().any(is_kms) {
+            return invalid("STS and IAM requests name no KMS key; omit the key");
+        }
         Ok(operations.into_iter().map(|known| known.name).collect())
     }
 
-    /// Returns those of `operations` that can return `error`. Fails if the fault explicitly names an operation that
-    /// cannot.
+    /// Returns those of `operations` that can return `error`. Fails if the fault names an operation that cannot, or a
+    /// service in which none can.
     fn operations_returning(
         &self,
         error: &str,
-        operations: Vec<&'static OperationModel>,
-    ) -> Result<Vec<&'static OperationModel>, InvalidApiFault> {
-        let can_return = |operation: &&OperationModel| error_status(operation, error).is_some();
-        // An error that no operation returns is unknown.
-        let Some(capable) = Model::get().operations().iter().find(can_return) else {
-            let modelled = Model::get().operations().iter();
-            let modelled =
-                modelled.flat_map(|operation| operation.errors.iter().map(|known| known.name));
-            let common = COMMON_ERRORS.iter().map(|(name, _)| *name);
+        operations: Vec<&'static ApiOperation>,
+    ) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
+        let names_of =
+            |operation: &'static ApiOperation| operation.errors.iter().map(|(name, _)| *name);
+        let all = ApiOperation::all().iter();
+        let Some((_, status)) = all.clone().find_map(|operation| operation.error(error)) else {
+            let hint = suggestion(error, all.flat_map(names_of));
             return invalid(format!(
-                "KMS has no error {error:?}{}",
-                suggestion(error, modelled.chain(common))
+                "KMS has no error {error:?}, and neither has STS or IAM{hint}"
             ));
         };
         // Only a server error leaves open whether the request took effect.
-        if self.after_change && error_status(capable, error) < Some(500) {
+        if self.after_change && status < 500 {
             return invalid(format!(
                 "{error} means that the request had no effect, so it cannot be returned after the write is applied; \
                  use KMSInternalException instead"
             ));
         }
-        let incapable = operations.iter().find(|operation| !can_return(operation));
-        if let Some(incapable) = incapable
-            && !self.operations.is_empty()
-        {
-            let (modelled, common) = (incapable.errors.iter(), COMMON_ERRORS.iter());
-            let mut errors: Vec<_> = modelled.map(|known| known.name).collect();
-            errors.extend(common.map(|(name, _)| *name));
-            errors.sort_unstable();
-            errors.dedup();
-            return invalid(format!(
-                "{} never returns {error}; it can return {}",
-                incapable.name,
-                errors.join(", ")
-            ));
+        for selector in &self.operations {
+            let selected = operations
+                .iter()
+                .copied()
+                .filter(|operation| operation.is_selected_by(selector));
+            let errors: BTreeSet<_> = selected.flat_map(names_of).collect();
+            if !errors.contains(error) {
+                let errors = Vec::from_iter(errors).join(", ");
+                return invalid(format!(
+                    "{selector} never returns {error}; it can return {errors}"
+                ));
+            }
         }
-        Ok(operations.into_iter().filter(can_return).collect())
+        Ok(operations
+            .into_iter()
+            .filter(|operation| operation.error(error).is_some())
+            .collect())
     }
 
     /// Returns whether the fault acts after the request was executed.
@@ -314,11 +312,8 @@ impl ApiFaultEffect {
             Self::Reset => ("ConnectionReset", 500, Some(Breakage::Reset)),
             Self::Truncate => ("TruncatedResponse", 500, Some(Breakage::Truncate)),
             Self::Error(name) => {
-                let operation = Model::get().operation(operation)?;
-                let modelled = operation.errors.iter().map(|known| known.name);
-                let common = COMMON_ERRORS.iter().map(|(known, _)| *known);
-                let code = common.chain(modelled).find(|known| known == name)?;
-                (code, error_status(operation, code)?, None)
+                let (code, status) = ApiOperation::named(operation)?.error(name)?;
+                (code, status, None)
             }
         };
         let error = ApiError {

@@ -5,6 +5,7 @@ use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::{Model, OperationModel};
 use keyrum_service::RequestContext;
+use keyrum_state::Caller;
 use serde::{Deserialize, Serialize};
 
 /// The request members that name a key. Without `KeyId` and `SourceKeyId`, the ciphertext identifies the key.
@@ -51,9 +52,16 @@ impl KeyAndCallerNames {
             }
             _ => None,
         };
-        let caller = &context.caller;
         Self {
             keys: node.key_names(context, &texts, ciphertext),
+            ..Self::of_caller(&context.caller)
+        }
+    }
+
+    /// Returns the names of a request that names no key.
+    pub(crate) fn of_caller(caller: &Caller) -> Self {
+        Self {
+            keys: Vec::new(),
             callers: vec![
                 caller.arn.clone(),
                 caller.account.to_string(),

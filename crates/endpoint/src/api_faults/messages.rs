@@ -1,12 +1,18 @@
 //! The messages of injected errors. They match AWS's messages, because applications match and log them. Only the
 //! `x-keyrum-fault` header distinguishes an injected error from a real one.
 
+use keyrum_runtime::World;
 use keyrum_server::ApiError;
+use keyrum_server::sigv4::signature_expired;
 
-use super::KeyAndCallerNames;
+use super::{ApiOperation, KeyAndCallerNames};
+
+/// How long AWS accepts a signature.
+const SIGNATURE_SECONDS: u64 = 300;
 
 /// The errors whose message names the request's key or caller.
-const ERRORS_WITH_NAMES: [&str; 4] = [
+const ERRORS_WITH_NAMES: [&str; 5] = [
+    "AccessDenied",
     "AccessDeniedException",
     "DisabledException",
     "KMSInvalidStateException",
@@ -35,13 +41,22 @@ pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) ->
                  {policy}-based policy allows the kms:{operation} action"
             )
         }
+        ("AccessDenied", _, Some(caller)) => {
+            let service = ApiOperation::named(operation).map_or("", |operation| operation.service);
+            format!("User: {caller} is not authorized to perform: {service}:{operation}")
+        }
+        ("InvalidSignatureException" | "SignatureDoesNotMatch", ..) => {
+            let now = World::real().clock.now().0 / 1000;
+            signature_expired(now - 2 * SIGNATURE_SECONDS, SIGNATURE_SECONDS, now).message.into_owned()
+        }
         ("DisabledException", Some(key), _) => format!("{key} is disabled."),
         ("KMSInvalidStateException", Some(key), _) => format!("{key} is pending deletion."),
         ("NotFoundException", Some(key), _) => format!("Key '{key}' does not exist"),
         ("ThrottlingException", ..) => ApiError::throttled().message.into_owned(),
         _ => match code {
-            "UnrecognizedClientException" => "The security token included in the request is invalid.",
-            "ExpiredTokenException" => "The security token included in the request is expired",
+            "Throttling" => "Rate exceeded",
+"UnrecognizedClientException" | "InvalidClientTokenId" => "The security token included in the request is invalid.",
+            "ExpiredTokenException" | "ExpiredToken" => "The security token included in the request is expired",
             "KMSInternalException" => {
                 "The request was rejected because an internal exception occurred. The request can be retried."
             }
@@ -51,7 +66,7 @@ pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) ->
             "KeyUnavailableException" => {
                 "The request was rejected because the specified KMS key was not available. You can retry the request."
             }
-            "InternalFailure" => {
+            "InternalFailure" | "ServiceFailure" => {
                 "The request processing has failed because of an unknown error, exception or failure."
             }
             "ServiceUnavailable" => "The request has failed due to a temporary failure of the server.",

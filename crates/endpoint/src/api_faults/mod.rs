@@ -12,6 +12,7 @@ mod definition;
 mod intercept;
 mod key_and_caller;
 mod messages;
+mod operations;
 #[cfg(test)]
 mod tests;
 
@@ -32,10 +33,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 pub use call_log::{CallFilter, CallList, CallLog, LoggedCall};
 pub use definition::{
     ActiveApiFault, ApiFault, ApiFaultEffect, ApiFaultInjection, InvalidApiFault, operation_named,
+    operations_selected_by,
 };
-pub(crate) use intercept::intercept;
+pub use intercept::query_operation;
+pub(crate) use intercept::{intercept, intercept_query};
 pub(crate) use key_and_caller::KeyAndCallerNames;
 pub use key_and_caller::can_name_key;
+pub use operations::ApiOperation;
 
 /// The response header that marks an injected response. Its value is the fault's number.
 pub const FAULT_HEADER: &str = "x-keyrum-fault";

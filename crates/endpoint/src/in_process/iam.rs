@@ -64,7 +64,7 @@ impl Endpoint {
         }
     }
 
-    async fn first_region_node(&self) -> Result<ChosenNode, ApiError> {
+    pub(super) async fn first_region_node(&self) -> Result<ChosenNode, ApiError> {
         self.wait_for_region(None).await?;
         let any_node = false;
         self.regions

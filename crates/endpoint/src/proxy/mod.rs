@@ -190,7 +190,10 @@ impl Proxy {
 
     /// Returns the Region of a request with this signature, if the cluster has it.
     fn region_of(&self, claim: Option<&SignatureClaim<'_>>) -> Option<Region> {
-        let requested = claim.map(SignatureClaim::region);
+        // IAM is global, and the first Region manages the identities.
+        let requested = claim
+            .filter(|claim| claim.service() != "iam")
+            .map(SignatureClaim::region);
         let regions = self.nodes.regions.load();
         let mut regions = regions.iter().map(|entry| &entry.region);
         let matching = regions.find(|region| requested.is_none_or(|name| region.as_str() == name));
@@ -287,8 +290,36 @@ impl Proxy {
         response
     }
 
-    /// Responds to an STS or IAM request. These are not traced.
-    async fn handle_sts_or_iam(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
+    /// Responds to an STS or IAM request, subject to the API faults if `meets_faults` is set.
+    async fn handle_sts_or_iam(
+        &self,
+        request: &IncomingRequest,
+        meets_faults: bool,
+    ) -> Response<Full<Bytes>> {
+        let execute = self.execute_sts_or_iam(request);
+        let Some(faults) = self
+            .api_faults
+            .as_ref()
+            .filter(|faults| meets_faults && faults.has_active())
+        else {
+            return execute.await;
+        };
+        let claim = SignatureClaim::parse(&request.parts).ok();
+        let region = claim.and_then(|claim| self.region_of(claim.as_ref()));
+        let names = async { self.resolve_names(request).await.unwrap_or_default() };
+        api_faults::intercept_query(
+            faults,
+            request,
+            region,
+            &self.request_metrics,
+            names,
+            execute,
+        )
+        .await
+    }
+
+    /// Sends an STS or IAM request to a node. These are not traced.
+    async fn execute_sts_or_iam(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
         let mut timer = RequestTimer::unknown();
         let mut kind = RequestKind {
             is_read_only: true,
@@ -362,7 +393,9 @@ impl Handler for Proxy {
                     let meets_faults = !is_from_console || console::meets_api_faults(operation);
                     self.handle_kms(operation, &request, meets_faults).await
                 }
-                (Ok(Route::Sts), _) => Box::pin(self.handle_sts_or_iam(&request)).await,
+                (Ok(Route::Sts), _) => {
+                    Box::pin(self.handle_sts_or_iam(&request, !is_from_console)).await
+                }
                 (Ok(Route::Metrics), _) => {
                     let nodes = self.scrape_nodes(&request.client).await;
                     let own = metrics::render(

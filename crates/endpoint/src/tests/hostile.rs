@@ -184,7 +184,7 @@ async fn unsigned_altered_and_replayed_requests_are_rejected() {
             "<Code>MissingAuthenticationToken</Code>",
         )
         .await;
-    // Only callers whose signatures are not verified may claim to be a service.
+    // An endpoint that requires declared credentials accepts no claim to be a service.
     let mut via = signer();
     via.set("x-keyrum-via-service", "s3");
     fixture

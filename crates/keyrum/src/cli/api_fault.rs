@@ -13,7 +13,8 @@ pub(crate) struct ApiFaultArgs {
     /// for a connection reset, `truncate` for half of the response, or `slow=DURATION` to delay the normal response
     #[arg(value_parser = parse_effect, value_name = "ERROR|silence|reset|truncate|slow=DURATION")]
     pub(crate) effect: ApiFaultEffect,
-    /// Operations to affect, such as Decrypt [default: all operations that can return this response]
+    /// Operations to affect, such as Decrypt or AssumeRole, or 'kms:*', 'sts:*' or 'iam:*' [default: all KMS operations
+    /// that can return this response]
     #[arg(value_name = "OPERATION")]
     pub(crate) operations: Vec<String>,
     /// Fraction of the matching requests to affect, such as 10% or 0.1

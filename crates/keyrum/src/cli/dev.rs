@@ -18,6 +18,7 @@ use super::key_stores::KeyStores;
 use super::{Console, DEFAULT_DATA_DIR, UnlockArgs};
 
 #[derive(Debug, Args)]
+#[command(mut_arg("role", |role| role.requires("command")))]
 pub(crate) struct Dev {
     /// Run only these Regions. The first Region receives unsigned requests. Without this flag, a new cluster starts
     /// with us-east-1 and eu-west-1, and any other AWS Region starts on first use
@@ -65,6 +66,9 @@ pub(crate) struct Dev {
     /// different lag on each node. Requests with the header `x-keyrum-consistency: linearizable` do not lag
     #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION", help_heading = EMULATION)]
     pub(crate) propagation_delay: Duration,
+    /// Apply the propagation delay to writes too, so that a write to a new key can fail with NotFoundException, as on AWS
+    #[arg(long, requires = "propagation_delay", help_heading = EMULATION)]
+    pub(crate) propagation_affects_writes: bool,
     /// Interval between a Raft leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION", help_heading = CLUSTER)]
     pub(crate) heartbeat: Option<Duration>,
@@ -137,6 +141,8 @@ pub(crate) struct Dev {
     /// parent exits or crashes
     #[arg(long, conflicts_with = "command", help_heading = AUTOMATION)]
     pub(crate) until_stdin_closes: bool,
+    #[command(flatten)]
+    pub(crate) role: super::RoleArgs,
     /// Command to run once every Region has a leader, with environment variables that point AWS clients at the cluster.
     /// When the command exits, Keyrum stops and exits with the same status
     #[arg(last = true, value_name = "COMMAND")]

@@ -23,6 +23,8 @@ pub(crate) struct LabExplore {
     /// the run has done harm, such as leaking plaintext or losing data
     #[arg(long, value_name = "SHELL_COMMAND", help_heading = RUNS)]
     check: Option<String>,
+    #[command(flatten, next_help_heading = RUNS)]
+    role: super::RoleArgs,
     /// Treat these calls as set-up, and do not explore them. A PATTERN is an operation (CreateKey) or a call from the
     /// matrix (us-east-1/CreateKey/3fa1), with * for any text. May be repeated
     #[arg(long, value_delimiter = ',', value_name = "PATTERN", help_heading = CASES)]
@@ -129,6 +131,7 @@ impl From<LabExplore> for ExploreOptions {
             command: args.command,
             setup: args.setup,
             check: args.check,
+            role: args.role.request(),
             skip_faults: args.skip_faults,
             jobs: args.jobs.into(),
             port: args.port,

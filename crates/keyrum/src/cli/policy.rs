@@ -22,7 +22,8 @@ pub(crate) enum Policy {
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Caller to check: 111122223333, 111122223333:user/ada, 111122223333:role/ops or an ARN
+    /// Caller to check: 111122223333, 111122223333:user/ada, 111122223333:role/ops, an ARN, or a service such as
+    /// sns.amazonaws.com
     pub(crate) principal: String,
     /// KMS operation to check, such as Encrypt
     pub(crate) operation: String,
@@ -31,6 +32,12 @@ pub(crate) struct Explain {
     /// Region to check in [default: the Region of the key ARN, or $AWS_REGION, or the cluster's only Region]
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
+    /// AWS service that makes the call on the caller's behalf, such as s3
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) via_service: Option<String>,
+    /// Resource for which an AWS service makes the call. Sets aws:SourceArn and aws:SourceAccount
+    #[arg(long, value_name = "ARN")]
+    pub(crate) source_arn: Option<String>,
     /// Key-value pair of the encryption context. May be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) encryption_context: Vec<(String, String)>,

@@ -102,7 +102,12 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
             .iter()
             .all(|(temporary, _)| temporary != data)
     });
+    let session = match args.role.request() {
+        Some(request) => Some(request.send(&endpoint).await?),
+        None => None,
+    };
     let environment = ClientEnvironment {
+        session,
         endpoint,
         regions,
         data,

@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 
 use keyrum_control::admin_client::AdminClient;
+use keyrum_control::role_session::{RoleSession, SessionRequest};
 use keyrum_node::output;
 use keyrum_operator::identities::{self, IdentitiesError, IdentitiesFile, change_notes};
 use keyrum_server::admin::identities::{
@@ -13,7 +14,7 @@ use keyrum_server::admin::identities::{
 use keyrum_types::text;
 use serde_json::{Value, json};
 
-use crate::cli::{ClusterSelector, Identity};
+use crate::cli::{ClusterSelector, CreateSession, Identity};
 use crate::{Failure, selection};
 
 /// Runs a `keyrum identity` subcommand.
@@ -39,6 +40,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
             let replace_existing = true;
             return print_change(&identities_file.apply(&node, replace_existing).await?);
         }
+        Identity::CreateSession(args) => return create_session(args).await,
         Identity::Delete { name, cluster } => (cluster, IdentityAction::Delete { name }),
         Identity::CreateAccessKey { name, cluster } => {
             (cluster, IdentityAction::CreateAccessKey { name })
@@ -76,6 +78,33 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
     };
     let node = home_region_node(&cluster).await?;
     print_change(&node.change_identities(&request).await?)
+}
+
+async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
+    let (controller, _) = selection::inspect(&args.cluster).await?;
+    let endpoint = selection::endpoint_of(&controller).ok_or(
+        "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the address of \
+         `keyrum endpoint` with --endpoint",
+    )?;
+    let request = SessionRequest {
+        role: args.role,
+        source_arn: args.source_arn,
+        name: args.session_name,
+        duration: args.duration,
+    };
+    let session = request.send(&endpoint).await?;
+    let RoleSession {
+        arn,
+        access_key,
+        secret,
+        token,
+        expires,
+    } = &session;
+    let text = format!(
+        "session     {arn}\naccess key  {access_key}\nsecret      {secret}\ntoken       {token}\nexpires     {expires}\n"
+    );
+    output::report(&text, &session.to_json())?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints the result of a change, as JSON or as text.

@@ -48,6 +48,8 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
         principal: args.principal,
         operation: args.operation,
         key: args.key,
+        via_service: args.via_service,
+        source_arn: args.source_arn,
         encryption_context: args.encryption_context.into_iter().collect(),
         conditions: conditions.collect(),
         request: args.request.unwrap_or_default(),

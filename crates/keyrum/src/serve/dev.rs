@@ -133,6 +133,7 @@ fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<
     let port = args.ports()[0];
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
     topology.propagation_delay = args.propagation_delay;
+    topology.propagation_affects_writes = args.propagation_affects_writes;
     topology.hold_transient = args.hold_transient;
     topology.enforce_iam = args.enforce_iam || localstack_enforces_iam();
     topology.set_timing(keyrum_consensus::Timing::new(
@@ -486,7 +487,12 @@ impl Session<'_> {
             }
             addresses
         };
+        let session = match self.args.role.request() {
+            Some(request) => Some(request.send(&addresses.endpoint).await?),
+            None => None,
+        };
         let client_env = ClientEnvironment {
+            session,
             endpoint: addresses.endpoint,
             regions: addresses
                 .regions

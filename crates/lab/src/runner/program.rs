@@ -127,6 +127,7 @@ impl Program {
             endpoint: url.clone(),
             regions: parsed_regions,
             data: Some(cluster.data_dir.clone()),
+            session: None,
         };
         let mut prepared = prepare(command, &environment)?;
         prepared

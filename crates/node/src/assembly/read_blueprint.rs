@@ -159,6 +159,7 @@ impl<'a> ListedNode<'a> {
                 .map(|home| home.name.clone()),
             is_added_region: self.region.is_added_later,
             has_identity_file: topology.identities.is_some(),
+            propagation_affects_writes: topology.propagation_affects_writes,
             enforcement: if topology.enforce_iam || localstack_enforces_iam() {
                 Enforcement::AllAccounts
             } else {

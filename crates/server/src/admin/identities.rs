@@ -341,6 +341,10 @@ pub(crate) fn parse_name(text: &str) -> Option<IdentityName> {
         None if resource == "root" => Some(IdentityName::Account(account)),
         Some(("user", path)) => Some(IdentityName::User(account, last_segment(path))),
         Some(("policy", path)) => Some(IdentityName::Policy(account, last_segment(path))),
+        Some(("group", path)) => Some(IdentityName::Group(account, last_segment(path))),
+        Some(("instance-profile", path)) => {
+            Some(IdentityName::InstanceProfile(account, last_segment(path)))
+        }
         Some(("role", path)) => Some(IdentityName::Role(account, last_segment(path))),
         _ => None,
     }

@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use keyrum_authz::Evidence;
 use keyrum_consensus::ReadMode;
 use keyrum_service::{AuditTrace, RequestContext, Service, with_evidence};
-use keyrum_state::{Caller, IdentityName, UNDECLARED_ROLE};
+use keyrum_state::{Caller, IdentityName, Key, UNDECLARED_ROLE};
+use keyrum_types::AccountId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -26,6 +27,7 @@ use crate::backend::Backend;
 use crate::protocol::error::ApiError;
 use crate::protocol::model::{Model, OperationModel};
 use crate::protocol::validate;
+use crate::service_call::ServiceCall;
 
 /// The session name to use if the principal is a role.
 const DEFAULT_SESSION_NAME: &str = "what-if";
@@ -37,13 +39,20 @@ const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Question {
-    /// An identity's name, in a format that `keyrum identity` accepts, or the ARN of a role session.
+    /// An identity's name, in a format that `keyrum identity` accepts, the ARN of a role session, or a service
+    /// principal such as `sns.amazonaws.com`.
     pub principal: String,
     /// The operation, such as `Encrypt`, `kms:Encrypt` or `generate-data-key`.
     pub operation: String,
     /// The key's id, ARN or alias.
     #[serde(default)]
     pub key: Option<String>,
+    /// The AWS service through which the principal calls, such as `s3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub via_service: Option<String>,
+    /// The resource for which an AWS service makes the call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_arn: Option<String>,
     /// The encryption context.
     #[serde(default)]
     pub encryption_context: BTreeMap<String, String>,
@@ -90,7 +99,7 @@ pub(crate) async fn explain_question(
     let operation = find_operation(&question.operation).map_err(bad_request)?;
     let state = service.group().read(ReadMode::Linearizable).await;
     let state = state.map_err(|error| (503, error.to_string()))?;
-    let mut caller = resolve_principal(service, &state, &question).map_err(bad_request)?;
+    let mut caller = resolve_caller(service, &state, &question).map_err(bad_request)?;
     let builder = request::RequestBuilder {
         service,
         state: &state,
@@ -191,7 +200,58 @@ fn find_operation(text: &str) -> Result<&'static OperationModel, String> {
     })
 }
 
-/// Returns the caller that a question's principal refers to.
+/// Returns the caller of the request that a question asks about.
+fn resolve_caller(
+    service: &Service,
+    state: &keyrum_state::State,
+    question: &Question,
+) -> Result<Caller, String> {
+    let principal =
+        Some(question.principal.as_str()).filter(|name| !name.contains(':') && name.contains('.'));
+    let call = ServiceCall {
+        via: question.via_service.as_deref(),
+        principal,
+        source_arn: question.source_arn.as_deref(),
+    };
+    let mut caller = match principal {
+        Some(_) => Caller::root(state.region(), service_account(state, question)?),
+        None => resolve_principal(service, state, question)?,
+    };
+    // Time-based conditions are evaluated as if the request had just arrived.
+    caller.details.at = Some(service.group().shifted_now());
+    call.apply_to(caller, state.region())
+}
+
+/// Returns the account in which a service looks up the question's key, because a service has none of its own.
+fn service_account(state: &keyrum_state::State, question: &Question) -> Result<AccountId, String> {
+    let in_request = ["KeyId", "SourceKeyId"]
+        .iter()
+        .find_map(|member| question.request.get(*member)?.as_str());
+    let key = question.key.as_deref().or(in_request).unwrap_or_default();
+    if let Some(account) = key
+        .split(':')
+        .nth(4)
+        .and_then(|account| account.parse().ok())
+    {
+        return Ok(account);
+    }
+    let is_named = |candidate: &Key| {
+        let mut aliases = state.aliases_of(candidate.reference(), None);
+        key.parse() == Ok(candidate.id) || aliases.any(|(alias, _)| alias.as_str() == key)
+    };
+    let mut accounts = state
+        .all_keys()
+        .filter(|key| is_named(key))
+        .map(|key| key.account);
+    match (accounts.next(), accounts.next()) {
+        (Some(account), None) => Ok(account),
+        _ => Err(format!(
+            "{key:?} does not name exactly one key, which a question about a service needs; specify a key ARN"
+        )),
+    }
+}
+
+/// Returns the caller that a question's user, role or account refers to.
 fn resolve_principal(
     service: &Service,
     state: &keyrum_state::State,
@@ -211,13 +271,13 @@ fn resolve_principal(
     let name = parse_name(identity).ok_or_else(|| {
         format!(
             "{text:?} is not a valid principal; use 111122223333, 111122223333:user/NAME, \
-             111122223333:role/NAME, or an ARN"
+             111122223333:role/NAME, an ARN, or a service such as sns.amazonaws.com"
         )
     })?;
     // An undeclared role is one that was assumed without being defined in Keyrum, so it is not in the state. A question
     // about its session names the role in this condition key.
     let undeclared_role = question.conditions.get(UNDECLARED_ROLE);
-    let mut caller = service
+    let caller = service
         .identities()
         .caller_for_identity(state, &name, session)
         .or_else(|| {
@@ -230,10 +290,6 @@ fn resolve_principal(
                 session,
             )
         });
-    // Time-based conditions are evaluated as if the request had just arrived.
-    if let Some(caller) = &mut caller {
-        caller.details.at = Some(service.group().shifted_now());
-    }
     caller.ok_or_else(|| {
         format!(
             "the principal {name} does not exist; run `keyrum identity list` to see the declared \

@@ -154,10 +154,13 @@ impl ExplanationContext<'_> {
             PolicySource::Identity(index) => {
                 let policy = permissions
                     .and_then(|(inline, _, iam)| self.state.policies_of(inline, iam).nth(index));
-                let policy =
-                    policy.and_then(|(name, policy)| Some((name.as_str(), policy?.text())));
+                let owner = match policy.and_then(|policy| policy.group) {
+                    Some(group) => format!("group {group}"),
+                    None => principal,
+                };
+                let policy = policy.and_then(|policy| Some((policy.name, policy.document?.text())));
                 let (name, text) = policy.unwrap_or_default();
-                (format!("policy {name} of {principal}"), text.to_owned())
+                (format!("policy {name} of {owner}"), text.to_owned())
             }
             PolicySource::Boundary => {
                 let boundary = permissions.and_then(|(_, document, iam)| {
@@ -289,7 +292,9 @@ impl ExplanationContext<'_> {
     fn unevaluated_policies(&self) -> impl Iterator<Item = String> {
         let identity = self.state.identity(&self.caller.identity_name());
         let iam = identity.and_then(|record| record.identity.iam_settings());
-        let arns = iam.into_iter().flat_map(|iam| iam.policy_arns());
+        let arns = iam
+            .into_iter()
+            .flat_map(|iam| self.state.policy_arns_of(iam));
         arns.filter(|arn| self.state.is_unevaluated_policy(arn)).map(|arn| {
             format!(
                 "Keyrum does not evaluate the AWS managed policy {arn}, so it allows nothing here. If it allows this \

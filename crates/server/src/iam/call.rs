@@ -1,4 +1,4 @@
-//! Finds the user, role or policy that an IAM request names (its *target*), authorizes the request, and provides the
+//! Finds the entity that an IAM request names (its *target*), authorizes the request, and provides the
 //! helpers that the operations share.
 
 use std::collections::BTreeMap;
@@ -10,12 +10,12 @@ use keyrum_authz::{
 };
 use keyrum_service::IamTransaction;
 use keyrum_state::{
-    Account, IamSettings, Identity, IdentityName, ManagedPolicy, PolicyArn, Role, State,
-    StoredPolicy, User, policy_length,
+    Account, Identity, IdentityName, ManagedPolicy, PolicyArn, State, StoredPolicy, policy_length,
 };
 use keyrum_types::{AccountId, UnixMillis};
 
-use super::{Kind, Request, conflict, invalid_input, no_such_entity, parameters};
+use super::entity::Entity;
+use super::{Kind, Request, conflict, invalid_input, no_such_entity, parameters, service_linked};
 use crate::operations::errors::not_authorized;
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Member, Members};
@@ -60,35 +60,62 @@ impl<'c, 'a> Call<'c, 'a> {
         call.find_target()?;
         let arn = call.arn.clone();
         call.require(request.name(), &arn)?;
-        if call.is_creation() && !call.tags().is_empty() {
+        if call.is_creation() && call.takes("Tags") && !call.tags().is_empty() {
             let action = match call.kind {
                 Kind::User => "TagUser",
                 Kind::Role => "TagRole",
-                Kind::Policy | Kind::Account => "TagPolicy",
+                Kind::InstanceProfile => "TagInstanceProfile",
+                Kind::Policy => "TagPolicy",
+                Kind::Group | Kind::Account => unreachable!("these have no tags"),
             };
             call.require(action, &arn)?;
         }
+        service_linked::check_modifiable(&call)?;
         Ok(call)
     }
 
     fn is_creation(&self) -> bool {
-        matches!(
-            self.request.name(),
-            "CreateUser" | "CreateRole" | "CreatePolicy"
-        )
+        self.request
+            .name()
+            .strip_prefix("Create")
+            .is_some_and(|entity| {
+                entity == self.kind.members().one || entity == "ServiceLinkedRole"
+            })
+    }
+
+    /// Returns whether the operation has a parameter. One that it ignores must not satisfy a condition.
+    fn takes(&self, parameter: &str) -> bool {
+        let optional = match self.request.name() {
+            "CreateUser" | "CreateRole" => "Tags PermissionsBoundary",
+            "CreatePolicy" | "CreateInstanceProfile" => "Tags",
+            _ => "",
+        };
+        let mut names = self
+            .request
+            .operation
+            .required
+            .split(' ')
+            .chain(optional.split(' '));
+        names.any(|name| name == parameter)
     }
 
     fn find_target(&mut self) -> Result<(), ApiError> {
         let (operation, account) = (self.request.name(), self.account);
-        if matches!(operation, "ListUsers" | "ListRoles" | "ListPolicies") {
+        if operation.strip_prefix("List") == Some(self.kind.members().list) {
             self.arn = self.arn_for(self.optional("PathPrefix").unwrap_or("/"), "");
+            return Ok(());
+        }
+        if let Some((path, name)) = service_linked::implied_role(self)? {
+            self.set_target(&path, &name);
             return Ok(());
         }
         let name = match (self.kind, self.optional("UserName")) {
             (Kind::Account, _) => IdentityName::Account(account),
-            (Kind::Role, _) => IdentityName::Role(account, self.text("RoleName").to_owned()),
             (Kind::Policy, _) if self.is_creation() => {
                 IdentityName::Policy(account, self.text("PolicyName").to_owned())
+            }
+            (kind @ (Kind::Role | Kind::Group | Kind::InstanceProfile), _) => {
+                kind.identity_name(account, self.text(kind.members().name))
             }
             (Kind::Policy, _) => return self.find_policy(),
             // Keyrum does not know the caller of a request that another emulator has accepted.
@@ -113,24 +140,17 @@ impl<'c, 'a> Call<'c, 'a> {
                 own => own,
             },
         };
-        self.target = self.transaction.get(name.clone()).cloned();
         if let IdentityName::User(_, name)
         | IdentityName::Role(_, name)
-        | IdentityName::Policy(_, name) = name
+        | IdentityName::Group(_, name)
+        | IdentityName::InstanceProfile(_, name)
+        | IdentityName::Policy(_, name) = &name
         {
-            let existing = self
-                .target
-                .as_ref()
-                .filter(|_| !self.is_creation())
-                .map(Entity::of);
-            let path = self
-                .optional("Path")
-                .filter(|_| self.is_creation())
-                .unwrap_or("/");
-            let (path, name) = existing.map_or((path, &*name), |entity| (entity.path, entity.name));
-            (self.arn, self.name) = (self.arn_for(path, name), name.to_owned());
+            let path = self.optional("Path").filter(|_| self.is_creation());
+            self.set_target(path.unwrap_or("/"), name);
             return Ok(());
         }
+        self.target = self.transaction.get(name).cloned();
         // Every account has a root user, even an undeclared one.
         self.target.get_or_insert(Identity::Account(Account {
             account,
@@ -142,6 +162,50 @@ impl<'c, 'a> Call<'c, 'a> {
         self.name = "root".to_owned();
         if self.kind == Kind::User {
             self.arn = format!("arn:{}:iam::{account}:root", self.partition());
+        }
+        Ok(())
+    }
+
+    /// Looks up the target by its name. `path` applies unless the request is about an existing entity.
+    fn set_target(&mut self, path: &str, name: &str) {
+        let target = self
+            .transaction
+            .get(self.kind.identity_name(self.account, name));
+        let existing = target.filter(|_| !self.is_creation()).map(Entity::of);
+        let (path, name) = existing.map_or((path, name), |entity| (entity.path, entity.name));
+        (self.arn, self.name) = (self.arn_for(path, name), name.to_owned());
+        self.target = target.cloned();
+    }
+
+    /// Returns the second entity that a request names, such as the user of AddUserToGroup.
+    pub(super) fn other(&mut self, kind: Kind) -> Result<&'a Identity, ApiError> {
+        let name = self.text(kind.members().name);
+        let found = self.transaction.get(kind.identity_name(self.account, name));
+        found.ok_or_else(|| not_found(kind, name))
+    }
+
+    /// Gives the target the name in the parameter `new_name`, and the path in `NewPath`. The caller needs the operation's
+    /// permission on the new ARN too.
+    pub(super) fn rename(
+        &mut self,
+        new_name: &str,
+        path: &mut String,
+        name: &mut String,
+    ) -> Result<(), ApiError> {
+        if let Some(new_path) = self.optional("NewPath") {
+            new_path.clone_into(path);
+        }
+        let new_name = self.optional(new_name).unwrap_or(name).to_owned();
+        self.require(self.request.name(), &self.arn_for(path, &new_name))?;
+        if new_name != *name {
+            let other = self
+                .transaction
+                .get(self.kind.identity_name(self.account, &new_name));
+            if other.is_some() && !new_name.eq_ignore_ascii_case(name) {
+                return Err(self.name_taken(&new_name));
+            }
+            self.transaction.delete = Some(self.kind.identity_name(self.account, name));
+            *name = new_name;
         }
         Ok(())
     }
@@ -215,12 +279,10 @@ impl<'c, 'a> Call<'c, 'a> {
             add(format!("aws:ResourceTag/{key}"), value);
             add(format!("iam:ResourceTag/{key}"), value);
         }
-        // A parameter that the operation ignores must not satisfy a condition.
-        let takes = |parameter| {
-            let mut required = self.request.operation.required.split(' ');
-            required.any(|name| name == parameter)
-                || self.is_creation() && matches!(parameter, "Tags" | "PermissionsBoundary")
-        };
+        let takes = |parameter| self.takes(parameter);
+        if takes("AWSServiceName") {
+            add("iam:AWSServiceName".to_owned(), self.text("AWSServiceName"));
+        }
         let tags = if takes("Tags") {
             self.tags()
         } else {
@@ -268,17 +330,16 @@ impl<'c, 'a> Call<'c, 'a> {
 
     /// Returns the ARN of an entity of the operation's kind.
     pub(super) fn arn_for(&self, path: &str, name: &str) -> String {
+        self.arn_of_kind(self.kind, path, name)
+    }
+
+    pub(super) fn arn_of_kind(&self, kind: Kind, path: &str, name: &str) -> String {
         format!(
             "arn:{}:iam::{}:{}{path}{name}",
             self.partition(),
             self.account,
-            self.noun()
+            kind.resource_type()
         )
-    }
-
-    /// Returns the operation's kind of entity, in lowercase.
-    pub(super) fn noun(&self) -> String {
-        format!("{:?}", self.kind).to_lowercase()
     }
 
     pub(super) fn optional(&self, parameter: &str) -> Option<&'c str> {
@@ -302,11 +363,7 @@ impl<'c, 'a> Call<'c, 'a> {
     pub(super) fn target(&self) -> Result<Identity, ApiError> {
         self.target.clone().ok_or_else(|| match self.kind {
             Kind::Policy => no_such_policy(&self.arn),
-            _ => no_such_entity(format!(
-                "The {} with name {} cannot be found.",
-                self.noun(),
-                self.name
-            )),
+            kind => not_found(kind, &self.name),
         })
     }
 
@@ -316,20 +373,27 @@ impl<'c, 'a> Call<'c, 'a> {
         Ok(Vec::new())
     }
 
-    /// Checks that the target can be created, and returns its unique ID. `element` names that ID in a response.
-    pub(super) fn claim_name(&mut self, prefix: &str, element: &str) -> Result<String, ApiError> {
+    /// Checks that the target can be created, and returns its unique ID.
+    pub(super) fn claim_name(&mut self, prefix: &str) -> Result<String, ApiError> {
         if let Some(existing) = &self.target {
             if !self.is_upstream() {
                 return Err(self.name_taken(&self.name));
             }
-            // The other emulator has forgotten the entity. A policy is replaced in place, because it may be attached.
+            // The other emulator has forgotten the entity. A policy or group is replaced in place, because other
+            // entities may refer to it.
+            if let Identity::Group(group) = existing {
+                return Ok(group.id.clone());
+            }
             self.transaction.delete = (self.kind != Kind::Policy).then(|| existing.name());
         }
         let is_valid = |id: &&str| {
             let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
             id.starts_with(prefix) && (16..=32).contains(&id.len()) && id.bytes().all(is_allowed)
         };
-        let upstream = self.request.upstream_value(element).filter(is_valid);
+        let upstream = self
+            .request
+            .upstream_value(self.kind.members().id)
+            .filter(is_valid);
         Ok(upstream.map_or_else(|| self.transaction.new_unique_id(prefix), str::to_owned))
     }
 
@@ -446,92 +510,6 @@ impl<'c, 'a> Call<'c, 'a> {
     }
 }
 
-/// The fields that users, roles and managed policies have in common.
-pub(super) struct Entity<'e> {
-    pub(super) path: &'e str,
-    pub(super) name: &'e str,
-    pub(super) id: &'e str,
-    pub(super) created: UnixMillis,
-    pub(super) tags: &'e BTreeMap<String, String>,
-}
-
-impl<'e> Entity<'e> {
-    pub(super) fn of(identity: &'e Identity) -> Self {
-        static NO_TAGS: BTreeMap<String, String> = BTreeMap::new();
-        match identity {
-            Identity::User(User {
-                path,
-                name,
-                id,
-                created,
-                tags,
-                ..
-            })
-            | Identity::Role(Role {
-                path,
-                name,
-                id,
-                created,
-                tags,
-                ..
-            })
-            | Identity::Policy(ManagedPolicy {
-                path,
-                name,
-                id,
-                created,
-                tags,
-                ..
-            }) => Self {
-                path,
-                name,
-                id,
-                created: *created,
-                tags,
-            },
-            Identity::Account(_) | Identity::SessionKey(_) => Self {
-                path: "/",
-                name: "root",
-                id: "",
-                created: UnixMillis(0),
-                tags: &NO_TAGS,
-            },
-        }
-    }
-}
-
-/// The permissions of a user or role.
-pub(super) struct Permissions<'p> {
-    pub(super) inline: &'p mut BTreeMap<String, StoredPolicy>,
-    /// The boundary document from an identity file.
-    pub(super) boundary: &'p mut Option<StoredPolicy>,
-    pub(super) iam: &'p mut IamSettings,
-}
-
-impl<'p> Permissions<'p> {
-    pub(super) fn of(identity: &'p mut Identity) -> Self {
-        match identity {
-            Identity::User(User {
-                policies,
-                boundary,
-                iam,
-                ..
-            })
-            | Identity::Role(Role {
-                policies,
-                boundary,
-                iam,
-                ..
-            }) => Self {
-                inline: policies,
-                boundary,
-                iam,
-            },
-            _ => unreachable!("the operation requires the name of a user or role"),
-        }
-    }
-}
-
 /// Returns a managed policy that has one version, and no ID yet.
 pub(super) fn first_version(
     account: AccountId,
@@ -560,6 +538,16 @@ pub(super) fn parse_policy_arn(arn: &str) -> Result<PolicyArn<'_>, ApiError> {
     PolicyArn::parse(arn).ok_or_else(|| invalid_input(format!("ARN {arn} is not valid.")))
 }
 
+fn not_found(kind: Kind, name: &str) -> ApiError {
+    no_such_entity(match kind {
+        Kind::InstanceProfile => format!("Instance Profile {name} cannot be found."),
+        _ => format!(
+            "The {} with name {name} cannot be found.",
+            kind.resource_type()
+        ),
+    })
+}
+
 pub(super) fn no_such_policy(arn: &str) -> ApiError {
     no_such_entity(format!("Policy {arn} does not exist or is not attachable."))
 }
@@ -568,16 +556,9 @@ pub(super) fn malformed(error: MalformedPolicy, text: &str) -> ApiError {
     ApiError::client("MalformedPolicyDocument", error.located_in(text).message())
 }
 
-/// Returns a policy document as IAM does: percent-encoded according to RFC 3986.
+/// Returns a policy document as IAM does, which is percent-encoded.
 pub(super) fn encoded_document(text: &str) -> Member<'static> {
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    Member::text(text.bytes().map(encode).collect::<String>())
+    Member::text(query::percent_encode(text))
 }
 
 pub(super) fn describe_tag((key, value): (&String, &String)) -> Member<'static> {

@@ -1,7 +1,10 @@
 //! The table of the IAM operations that Keyrum implements.
 
 use super::call::{Call, Outcome};
-use super::{Kind, access_keys, no_such_entity, permissions, policies, principals};
+use super::{
+    Kind, access_keys, groups, instance_profiles, no_such_entity, permissions, policies,
+    principals, service_linked,
+};
 use crate::protocol::query::Member;
 
 pub(super) struct Operation {
@@ -14,6 +17,10 @@ pub(super) struct Operation {
 
 pub(super) fn find(name: &str) -> Option<&'static Operation> {
     OPERATIONS.iter().find(|operation| operation.name == name)
+}
+
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    OPERATIONS.iter().map(|operation| operation.name)
 }
 
 macro_rules! operations {
@@ -65,6 +72,36 @@ const OPERATIONS: &[Operation] = operations! {
     Role ListAttachedRolePolicies "RoleName" => permissions::list_attached;
     Role PutRolePermissionsBoundary "RoleName PermissionsBoundary" => permissions::put_boundary;
     Role DeleteRolePermissionsBoundary "RoleName" => permissions::delete_boundary;
+    Role CreateServiceLinkedRole "AWSServiceName" => service_linked::create;
+    Role DeleteServiceLinkedRole "RoleName" => service_linked::delete;
+    Role GetServiceLinkedRoleDeletionStatus "DeletionTaskId" => service_linked::deletion_status;
+
+    Group CreateGroup "GroupName" => groups::create;
+    Group GetGroup "GroupName" => groups::get;
+    Group ListGroups "" => principals::list;
+    Group UpdateGroup "GroupName" => groups::update;
+    Group DeleteGroup "GroupName" => groups::delete;
+    Group AddUserToGroup "GroupName UserName" => groups::add_user;
+    Group RemoveUserFromGroup "GroupName UserName" => groups::remove_user;
+    User ListGroupsForUser "UserName" => groups::list_for_user;
+    Group PutGroupPolicy "GroupName PolicyName PolicyDocument" => permissions::put_inline;
+    Group GetGroupPolicy "GroupName PolicyName" => permissions::get_inline;
+    Group ListGroupPolicies "GroupName" => permissions::list_inline;
+    Group DeleteGroupPolicy "GroupName PolicyName" => permissions::delete_inline;
+    Group AttachGroupPolicy "GroupName PolicyArn" => permissions::attach;
+    Group DetachGroupPolicy "GroupName PolicyArn" => permissions::detach;
+    Group ListAttachedGroupPolicies "GroupName" => permissions::list_attached;
+
+    InstanceProfile CreateInstanceProfile "InstanceProfileName" => instance_profiles::create;
+    InstanceProfile GetInstanceProfile "InstanceProfileName" => principals::get;
+    InstanceProfile ListInstanceProfiles "" => principals::list;
+    InstanceProfile DeleteInstanceProfile "InstanceProfileName" => instance_profiles::delete;
+    InstanceProfile AddRoleToInstanceProfile "InstanceProfileName RoleName" => instance_profiles::add_role;
+    InstanceProfile RemoveRoleFromInstanceProfile "InstanceProfileName RoleName" => instance_profiles::remove_role;
+    Role ListInstanceProfilesForRole "RoleName" => instance_profiles::list_for_role;
+    InstanceProfile TagInstanceProfile "InstanceProfileName Tags" => principals::tag;
+    InstanceProfile UntagInstanceProfile "InstanceProfileName TagKeys" => principals::untag;
+    InstanceProfile ListInstanceProfileTags "InstanceProfileName" => principals::list_tags;
 
     Policy CreatePolicy "PolicyName PolicyDocument" => policies::create;
     Policy GetPolicy "PolicyArn" => policies::get;
@@ -82,9 +119,7 @@ const OPERATIONS: &[Operation] = operations! {
 
     Account ListAccountAliases "" => list_account_aliases;
 
-    // Keyrum has none of these entities, but tools look for them before they delete a user or role.
-    Role ListInstanceProfilesForRole "RoleName" => |call| list_nothing(call, "InstanceProfiles");
-    User ListGroupsForUser "UserName" => |call| list_nothing(call, "Groups");
+    // Keyrum has none of these entities, but tools look for them before they delete a user.
     User ListMFADevices "" => |call| list_nothing(call, "MFADevices");
     User ListSSHPublicKeys "" => |call| list_nothing(call, "SSHPublicKeys");
     User ListSigningCertificates "" => |call| list_nothing(call, "Certificates");

@@ -40,7 +40,11 @@ fn constraint(request: &Request, parameter: &str) -> Option<Constraint> {
             Text(1..=128, NAME)
         }
         "UserName" | "NewUserName" | "RoleName" => Text(1..=64, NAME),
-        "PolicyName" => Text(1..=128, NAME),
+        "PolicyName" | "GroupName" | "NewGroupName" | "InstanceProfileName" | "AWSServiceName" => {
+            Text(1..=128, NAME)
+        }
+        "CustomSuffix" => Text(1..=64, NAME),
+        "DeletionTaskId" => Text(1..=1000, ANY),
         "Path" if kind == Kind::Policy => Text(1..=512, POLICY_PATH),
         "Path" | "NewPath" => Text(1..=512, PATH),
         "PathPrefix" if name == "ListEntitiesForPolicy" => Text(1..=512, PATH),

@@ -1,14 +1,16 @@
-//! The IAM operations on the inline policies, attached policies and permissions boundary of a user or role.
+//! The IAM operations on the inline policies, attached policies and permissions boundary of a user, role or group.
 
-use keyrum_state::{POLICIES_CHARS_MAX, PolicyArn, policy_length};
+use keyrum_state::{Identity, POLICIES_CHARS_MAX, PolicyArn, Role, User, policy_length};
 
-use super::call::{Call, Outcome, Permissions, encoded_document, no_such_policy, parse_policy_arn};
+use super::call::{Call, Outcome, encoded_document, no_such_policy, parse_policy_arn};
+use super::entity::Permissions;
 use super::{Kind, conflict, no_such_entity};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::Member;
 
 /// Default quotas. Source: IAM User Guide, "IAM and AWS STS quotas".
 const USER_INLINE_CHARS_MAX: usize = 2_048;
+const GROUP_INLINE_CHARS_MAX: usize = 5_120;
 const ATTACHED_MAX: usize = 10;
 
 /// The total size of the inline policies of a user or role, including the white space that IAM's quota does not count.
@@ -16,10 +18,10 @@ const ATTACHED_MAX: usize = 10;
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn put_inline(call: &mut Call<'_, '_>) -> Outcome {
-    let chars_max = if call.kind == Kind::User {
-        USER_INLINE_CHARS_MAX
-    } else {
-        POLICIES_CHARS_MAX
+    let chars_max = match call.kind {
+        Kind::User => USER_INLINE_CHARS_MAX,
+        Kind::Group => GROUP_INLINE_CHARS_MAX,
+        _ => POLICIES_CHARS_MAX,
     };
     let quota = format!("InlinePolicySizePer{:?}", call.kind);
     let (name, document) = (
@@ -62,7 +64,7 @@ fn inline_name(call: &Call<'_, '_>, permissions: &Permissions<'_>) -> Result<Str
     let missing = || {
         no_such_entity(format!(
             "The {} policy with name {name} cannot be found.",
-            call.noun()
+            call.kind.resource_type()
         ))
     };
     found.cloned().ok_or_else(missing)
@@ -73,14 +75,7 @@ pub(super) fn get_inline(call: &mut Call<'_, '_>) -> Outcome {
     let permissions = Permissions::of(&mut target);
     let name = inline_name(call, &permissions)?;
     Ok(vec![
-        (
-            if call.kind == Kind::User {
-                "UserName"
-            } else {
-                "RoleName"
-            },
-            Member::text(&call.name),
-        ),
+        (call.kind.members().name, Member::text(&call.name)),
         (
             "PolicyDocument",
             encoded_document(permissions.inline[&name].text()),
@@ -170,9 +165,8 @@ pub(super) fn list_attached(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn put_boundary(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
-    let Permissions { boundary, iam, .. } = Permissions::of(&mut target);
-    (*boundary, iam.boundary_arn) = (
-        None,
+    replace_boundary(
+        &mut target,
         Some(attachable(call, call.text("PermissionsBoundary"))?),
     );
     call.put(target)
@@ -180,13 +174,26 @@ pub(super) fn put_boundary(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn delete_boundary(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
-    let Permissions { boundary, iam, .. } = Permissions::of(&mut target);
-    match (boundary.take(), iam.boundary_arn.take()) {
-        (None, None) => Err(no_such_entity(format!(
-            "The {} {} has no permissions boundary.",
-            call.noun(),
-            call.name
-        ))),
-        _ => call.put(target),
+    if replace_boundary(&mut target, None) {
+        call.put(target)
+    } else {
+        let (kind, name) = (call.kind.resource_type(), &call.name);
+        Err(no_such_entity(format!(
+            "The {kind} {name} has no permissions boundary."
+        )))
     }
+}
+
+/// Replaces the permissions boundary, which may be a document from an identity file. Returns whether there was one.
+fn replace_boundary(identity: &mut Identity, arn: Option<String>) -> bool {
+    let (Identity::User(User { boundary, iam, .. }) | Identity::Role(Role { boundary, iam, .. })) =
+        identity
+    else {
+        unreachable!("the operation requires the name of a user or role")
+    };
+    let (document, arn) = (
+        boundary.take(),
+        std::mem::replace(&mut iam.boundary_arn, arn),
+    );
+    document.is_some() || arn.is_some()
 }

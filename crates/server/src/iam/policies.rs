@@ -7,12 +7,13 @@ use keyrum_state::{
     aws_policies,
 };
 
-use super::call::{Call, Entity, Outcome, encoded_document, first_version, tags_member};
-use super::{conflict, no_such_entity, principals};
+use super::call::{Call, Outcome, encoded_document, first_version, tags_member};
+use super::entity::Entity;
+use super::{Kind, conflict, no_such_entity, principals};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{Member, Members};
 
-/// How many users and roles have a policy attached, and how many have it as their permissions boundary.
+/// How many entities have a policy attached, and how many have it as their permissions boundary.
 #[derive(Clone, Copy, Default)]
 struct Usage {
     attachments: u64,
@@ -98,7 +99,7 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> Outcome {
     let document = call.policy_document("PolicySize", BOUNDARY_CHARS_MAX)?;
     let path = call.optional("Path").unwrap_or("/");
     let policy = ManagedPolicy {
-        id: call.claim_name("ANPA", "PolicyId")?,
+        id: call.claim_name("ANPA")?,
         description: call.optional("Description").map(str::to_owned),
         tags: call.tags(),
         ..first_version(
@@ -160,7 +161,7 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     let policy = target(call)?;
     call.check_deletable(
         usages(call).contains_key(&*call.arn),
-        "detach it from all users and roles",
+        "detach it from all users, groups and roles",
     )?;
     call.check_deletable(
         policy.versions.len() > 1,
@@ -275,39 +276,36 @@ pub(super) fn list_entities(call: &mut Call<'_, '_>) -> Outcome {
         .state
         .iam_settings(call.account)
         .filter_map(|(identity, iam)| {
-            let Entity { path, name, id, .. } = Entity::of(identity);
-            let kind = if matches!(identity, Identity::Role(_)) {
-                "Role"
-            } else {
-                "User"
-            };
+            let Entity {
+                kind, path, name, ..
+            } = Entity::of(identity);
             let is_listed = call
                 .optional("EntityFilter")
-                .is_none_or(|filter| filter == kind)
+                .is_none_or(|filter| filter == kind.members().one)
                 && call.matches_path(path)
                 && matches_usage(
                     call,
                     iam.attached.contains(&call.arn),
                     iam.boundary_arn.as_ref() == Some(&call.arn),
                 );
-            let member = || Member::Group(principals::name_and_id(identity, name, id).into());
+            let member = || Member::Group(principals::name_and_id(identity).into());
             is_listed.then(|| {
                 (
-                    format!("{kind} {}", name.to_ascii_lowercase()),
+                    format!("{kind:?} {}", name.to_ascii_lowercase()),
                     (kind, member()),
                 )
             })
         });
-    let (page, mut members) = call.select_page(items)?;
-    let (roles, users): (Vec<_>, Vec<_>) = page.into_iter().partition(|(kind, _)| *kind == "Role");
-    for (list, entities) in [
-        ("PolicyGroups", Vec::new()),
-        ("PolicyUsers", users),
-        ("PolicyRoles", roles),
+    let (mut page, mut members) = call.select_page(items)?;
+    for (list, kind) in [
+        ("PolicyGroups", Kind::Group),
+        ("PolicyUsers", Kind::User),
+        ("PolicyRoles", Kind::Role),
     ] {
+        let entities = page.extract_if(.., |(other, _)| *other == kind);
         members.push((
             list,
-            Member::List(entities.into_iter().map(|(_, member)| member).collect()),
+            Member::List(entities.map(|(_, member)| member).collect()),
         ));
     }
     Ok(members)

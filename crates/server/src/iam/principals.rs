@@ -1,19 +1,18 @@
-//! The IAM operations on users and roles themselves, and on the tags of users, roles and policies.
+//! The IAM operations on users and roles themselves, and those that several kinds of entity share.
 
 use std::collections::BTreeMap;
 
 use keyrum_authz::IamDocument;
 use keyrum_state::{
-    Enforcement, IamSettings, Identity, IdentityName, ManagedPolicy, Role, SESSION_SECONDS_MIN,
+    Enforcement, IamSettings, Identity, InstanceProfile, ManagedPolicy, Role, SESSION_SECONDS_MIN,
     StoredPolicy, User, policy_length,
 };
 
-use super::call::{
-    Call, Entity, Outcome, Permissions, describe_tag, encoded_document, malformed, tags_member,
-};
-use super::{Kind, conflict, parameters, permissions};
+use super::call::{Call, Outcome, describe_tag, encoded_document, malformed, tags_member};
+use super::entity::{Entity, Permissions};
+use super::{conflict, instance_profiles, parameters, permissions};
 use crate::protocol::error::ApiError;
-use crate::protocol::query::Member;
+use crate::protocol::query::{Member, Members};
 
 /// Default quotas. Source: IAM User Guide, "IAM and AWS STS quotas".
 const TRUST_CHARS_MAX: usize = 2_048;
@@ -21,7 +20,7 @@ const TAGS_MAX: usize = 50;
 
 pub(super) fn create_user(call: &mut Call<'_, '_>) -> Outcome {
     let user = User {
-        id: call.claim_name("AIDA", "UserId")?,
+        id: call.claim_name("AIDA")?,
         account: call.account,
         path: call.optional("Path").unwrap_or("/").to_owned(),
         name: call.name.clone(),
@@ -38,7 +37,7 @@ pub(super) fn create_user(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn create_role(call: &mut Call<'_, '_>) -> Outcome {
     let role = Role {
         trust: trust_policy(call, "AssumeRolePolicyDocument")?,
-        id: call.claim_name("AROA", "RoleId")?,
+        id: call.claim_name("AROA")?,
         account: call.account,
         path: call.optional("Path").unwrap_or("/").to_owned(),
         name: call.name.clone(),
@@ -68,7 +67,7 @@ fn initial_settings(call: &Call<'_, '_>) -> Result<IamSettings, ApiError> {
     })
 }
 
-fn description(call: &Call<'_, '_>) -> Option<String> {
+pub(super) fn description(call: &Call<'_, '_>) -> Option<String> {
     call.optional("Description")
         .filter(|text| !text.is_empty())
         .map(str::to_owned)
@@ -89,7 +88,7 @@ fn trust_policy(call: &Call<'_, '_>, parameter: &str) -> Result<StoredPolicy, Ap
     Ok(stored)
 }
 
-fn put_and_describe(call: &mut Call<'_, '_>, identity: Identity) -> Outcome {
+pub(super) fn put_and_describe(call: &mut Call<'_, '_>, identity: Identity) -> Outcome {
     let result = describe_fully(call, &identity);
     call.put(identity)?;
     result
@@ -99,7 +98,7 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     describe_fully(call, &call.target()?)
 }
 
-/// Returns a user or role with the members that lists omit.
+/// Returns an entity with the members that lists omit.
 fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
     let mut members = describe(call, identity);
     members.extend(tags_member(Entity::of(identity).tags));
@@ -117,17 +116,11 @@ fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
         ];
         members.push(("PermissionsBoundary", Member::Group(boundary)));
     }
-    Ok(vec![(
-        if call.kind == Kind::Role {
-            "Role"
-        } else {
-            "User"
-        },
-        Member::Group(members),
-    )])
+    Ok(vec![(call.kind.members().one, Member::Group(members))])
 }
 
-fn describe(call: &Call<'_, '_>, identity: &Identity) -> Vec<(&'static str, Member<'static>)> {
+/// Returns the members that describe a user, group, role or instance profile in a list.
+pub(super) fn describe(call: &Call<'_, '_>, identity: &Identity) -> Members {
     if let Identity::Account(root) = identity {
         let (id, arn) = (Member::text(root.account), Member::text(&call.arn));
         return vec![
@@ -137,16 +130,16 @@ fn describe(call: &Call<'_, '_>, identity: &Identity) -> Vec<(&'static str, Memb
         ];
     }
     let Entity {
+        kind,
         path,
         name,
-        id,
         created,
         ..
     } = Entity::of(identity);
-    let mut members = Vec::from(name_and_id(identity, name, id));
+    let mut members = Vec::from(name_and_id(identity));
     members.extend([
         ("Path", Member::text(path)),
-        ("Arn", Member::text(call.arn_for(path, name))),
+        ("Arn", Member::text(call.arn_of_kind(kind, path, name))),
         ("CreateDate", Member::Date(created)),
     ]);
     if let Identity::Role(role) = identity {
@@ -165,37 +158,40 @@ fn describe(call: &Call<'_, '_>, identity: &Identity) -> Vec<(&'static str, Memb
                 .map(|text| ("Description", Member::text(text))),
         );
     }
+    if let Identity::InstanceProfile(profile) = identity {
+        let role = instance_profiles::role_of(call, profile);
+        let roles = role.map(|role| Member::Group(describe(call, role)));
+        members.push(("Roles", Member::List(Vec::from_iter(roles))));
+    }
     members
 }
 
-/// Returns the members that identify a user or role.
-pub(super) fn name_and_id(
-    identity: &Identity,
-    name: &str,
-    id: &str,
-) -> [(&'static str, Member<'static>); 2] {
-    match identity {
-        Identity::Role(_) => [
-            ("RoleName", Member::text(name)),
-            ("RoleId", Member::text(id)),
-        ],
-        _ => [
-            ("UserName", Member::text(name)),
-            ("UserId", Member::text(id)),
-        ],
-    }
+/// Returns the members that identify an entity.
+pub(super) fn name_and_id(identity: &Identity) -> [(&'static str, Member<'static>); 2] {
+    let Entity { kind, name, id, .. } = Entity::of(identity);
+    let members = kind.members();
+    [
+        (members.name, Member::text(name)),
+        (members.id, Member::text(id)),
+    ]
 }
 
 pub(super) fn list(call: &mut Call<'_, '_>) -> Outcome {
-    let (list, first) = match call.kind {
-        Kind::Role => ("Roles", IdentityName::Role(call.account, String::new())),
-        _ => ("Users", IdentityName::User(call.account, String::new())),
-    };
     let all = call
         .state
-        .identities_like(first)
-        .filter(|identity| call.matches_path(Entity::of(identity).path));
-    let items = all.map(|identity| (Entity::of(identity).name.to_ascii_lowercase(), identity));
+        .identities_like(call.kind.identity_name(call.account, ""));
+    let listed = all.filter(|identity| call.matches_path(Entity::of(identity).path));
+    page_of(call, call.kind.members().list, listed)
+}
+
+/// Returns the requested page of entities, in the member `list`.
+pub(super) fn page_of<'i>(
+    call: &Call<'_, '_>,
+    list: &'static str,
+    identities: impl Iterator<Item = &'i Identity>,
+) -> Outcome {
+    let items =
+        identities.map(|identity| (Entity::of(identity).name.to_ascii_lowercase(), identity));
     call.page(list, items, |identity| {
         Member::Group(describe(call, identity))
     })
@@ -205,28 +201,11 @@ pub(super) fn update_user(call: &mut Call<'_, '_>) -> Outcome {
     let Identity::User(mut user) = call.target()? else {
         unreachable!("the operation requires a user name")
     };
-    if let Some(path) = call.optional("NewPath") {
-        path.clone_into(&mut user.path);
-    }
-    let name = call
-        .optional("NewUserName")
-        .unwrap_or(&call.name)
-        .to_owned();
-    call.require("UpdateUser", &call.arn_for(&user.path, &name))?;
-    if name != user.name {
-        let other = call
-            .transaction
-            .get(IdentityName::User(call.account, name.clone()));
-        if other.is_some_and(|other| other.unique_id() != Some(&user.id)) {
-            return Err(call.name_taken(&name));
-        }
-        call.transaction.delete = Some(IdentityName::User(call.account, user.name));
-        user.name = name;
-    }
+    call.rename("NewUserName", &mut user.path, &mut user.name)?;
     call.put(Identity::User(user))
 }
 
-fn target_role(call: &Call<'_, '_>) -> Result<Role, ApiError> {
+pub(super) fn target_role(call: &Call<'_, '_>) -> Result<Role, ApiError> {
     let Identity::Role(role) = call.target()? else {
         unreachable!("the operation requires a role name")
     };
@@ -259,10 +238,17 @@ pub(super) fn update_trust_policy(call: &mut Call<'_, '_>) -> Outcome {
     call.put(Identity::Role(role))
 }
 
+/// Deletes a user, role or group.
 pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
     let mut target = call.target()?;
     call.check_deletable(!target.access_keys().is_empty(), "delete access keys")?;
-    let Permissions { inline, iam, .. } = Permissions::of(&mut target);
+    let is_in_profile = instance_profiles::profiles_of(call, &target)
+        .next()
+        .is_some();
+    call.check_deletable(is_in_profile, "remove roles from instance profile")?;
+    let Permissions { inline, iam } = Permissions::of(&mut target);
+    let is_in_group = call.state.groups_of(iam).next().is_some();
+    call.check_deletable(is_in_group, "remove users from group")?;
     call.check_deletable(!iam.attached.is_empty(), "detach all policies")?;
     call.check_deletable(!inline.is_empty(), "delete policies")?;
     call.transaction.delete = Some(target.name());
@@ -291,6 +277,7 @@ fn replace_tags(
     let mut target = call.target()?;
     if let Identity::User(User { tags, .. })
     | Identity::Role(Role { tags, .. })
+    | Identity::InstanceProfile(InstanceProfile { tags, .. })
     | Identity::Policy(ManagedPolicy { tags, .. }) = &mut target
     {
         tags.retain(|key, _| !removed.iter().any(|other| other.eq_ignore_ascii_case(key)));

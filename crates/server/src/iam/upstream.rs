@@ -4,9 +4,8 @@
 //! ignored, and that includes the operations that AWS adds later.
 
 use hyper::http::request::Parts;
-use serde_json::json;
 
-use super::Request;
+use super::{Request, service_linked};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Form};
 
@@ -15,9 +14,8 @@ const UNRELATED_ENTITIES: &str = "AccountAlias AccountPasswordPolicy InstancePro
     OpenIDConnectProvider OpenIDConnectProviderThumbprint SAMLProvider SSHPublicKey ServerCertificate \
     ServiceSpecificCredential SigningCertificate";
 
-/// The other operations that change no KMS permission. A group can get neither members nor policies.
-const UNRELATED_OPERATIONS: &str = "ChangePassword CreateGroup DeleteGroup DeleteGroupPolicy DetachGroupPolicy \
-    RemoveUserFromGroup SetSecurityTokenServicePreferences UpdateGroup";
+/// The other operations that change no KMS permission.
+const UNRELATED_OPERATIONS: &str = "ChangePassword SetSecurityTokenServicePreferences";
 
 /// What Keyrum does with a write that the upstream accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +42,7 @@ pub fn classify_upstream_write(parts: &Parts, body: &[u8]) -> Result<UpstreamWri
     }
     let message = format!(
         "Keyrum cannot evaluate the effect of the IAM operation {action:.64} on KMS permissions, so it has not forwarded \
-         the request (--enforce-iam). Give policies directly to users and roles, or start Keyrum without --enforce-iam."
+         the request (--enforce-iam). Give policies to users, groups and roles, or start Keyrum without --enforce-iam."
     );
     Err(ApiError::client("KeyrumNotApplied", message))
 }
@@ -55,13 +53,13 @@ fn as_role_operation(mut form: Form, response: &str) -> Form {
     match form.get("Action").map(String::as_str) {
         Some("DeleteServiceLinkedRole") => changes.push(("Action", "DeleteRole".to_owned())),
         Some("CreateServiceLinkedRole") => {
-            let service = json!({ "Service": form.get("AWSServiceName") });
-            let statement =
-                json!({ "Effect": "Allow", "Principal": service, "Action": "sts:AssumeRole" });
-            let trust = json!({ "Version": "2012-10-17", "Statement": [statement] });
+            let service = form.get("AWSServiceName").map_or("", String::as_str);
             changes.extend([
                 ("Action", "CreateRole".to_owned()),
-                ("AssumeRolePolicyDocument", trust.to_string()),
+                (
+                    "AssumeRolePolicyDocument",
+                    service_linked::trust_policy(service),
+                ),
             ]);
             for name in ["RoleName", "Path"] {
                 changes.extend(element(response, name).map(|value| (name, value.to_owned())));
@@ -121,9 +119,8 @@ mod tests {
             ("PutRolePolicy", Some(Applied)),
             ("CreateServiceLinkedRole", Some(Applied)),
             ("AddRoleToInstanceProfile", Some(Unrelated)),
-            ("CreateGroup", Some(Unrelated)),
-            ("PutGroupPolicy", None),
-            ("AddUserToGroup", None),
+            ("PutGroupPolicy", Some(Applied)),
+            ("AddUserToGroup", Some(Applied)),
             ("AnOperationOfNextYear", None),
             ("PutRolePolicy&Version=2030-01-01", None),
             ("", None),

@@ -23,6 +23,9 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The root element of an error in XML.
 const ERROR_ROOT: &str = "ErrorResponse";
 
+/// The internal name of the error for an expired web identity token.
+pub(crate) const EXPIRED_WEB_IDENTITY: &str = "ExpiredWebIdentityToken";
+
 /// The errors that have status 403 instead of 400.
 const FORBIDDEN_ERRORS: [&str; 6] = [
     "AccessDenied",
@@ -44,6 +47,18 @@ pub(crate) fn form(parts: &Parts, body: &[u8]) -> Form {
         body
     };
     form_pairs(&String::from_utf8_lossy(form)).collect()
+}
+
+/// Percent-encodes a text according to RFC 3986.
+pub fn percent_encode(text: &str) -> String {
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    text.bytes().map(encode).collect()
 }
 
 /// Returns the values of the parameters `LIST.member.N`, followed by `suffix`, ordered by N.
@@ -163,6 +178,9 @@ pub(crate) fn error_response(
         "InvalidSignatureException" => "SignatureDoesNotMatch",
         "ValidationException" => "ValidationError",
         "UnrecognizedClientException" => "InvalidClientTokenId",
+        // These two keep their suffix. `ExpiredToken` without it is the error for an expired session.
+        EXPIRED_WEB_IDENTITY => "ExpiredTokenException",
+        "RegionDisabledException" => "RegionDisabledException",
         code => code.strip_suffix("Exception").unwrap_or(code),
     };
     let status = match error.status {

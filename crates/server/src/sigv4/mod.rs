@@ -64,7 +64,7 @@ use crate::paths::is_console_path;
 use crate::protocol::error::ApiError;
 
 pub use claim::SignatureClaim;
-pub(crate) use keyrum_sigv4::date::iso as iso_date;
+pub use keyrum_sigv4::date::iso as iso_date;
 pub use standalone::{ReceivedRequest, StandaloneVerifier};
 
 /// Returns how far a request's time may differ from this host's clock, in seconds. Source: observed on the AWS
@@ -379,13 +379,7 @@ fn check_validity_period(
     };
     let format_time = date::basic;
     if signed_at_seconds + lifetime < now {
-        let (earliest, lifetime_text) = (format_time(now - lifetime), format_duration(lifetime));
-        return Err(invalid_signature(format!(
-            "Signature expired: {} is now earlier than {} ({} - {lifetime_text}.)",
-            as_str(&format_time(signed_at_seconds)),
-            as_str(&earliest),
-            as_str(&format_time(now)),
-        )));
+        return Err(signature_expired(signed_at_seconds, lifetime, now));
     }
     if signed_at_seconds > now + skew {
         return Err(invalid_signature(format!(
@@ -423,6 +417,18 @@ fn unavailable() -> ApiError {
 /// Returns the error for a signature that cannot be parsed.
 fn incomplete_signature(message: impl Into<Cow<'static, str>>) -> ApiError {
     ApiError::client("IncompleteSignatureException", message)
+}
+
+/// Returns the error for a request that was signed more than `lifetime` before `now`. All three are in seconds.
+pub fn signature_expired(signed_at: u64, lifetime: u64, now: u64) -> ApiError {
+    let [signed_at, earliest, now] = [signed_at, now - lifetime, now].map(date::basic);
+    invalid_signature(format!(
+        "Signature expired: {} is now earlier than {} ({} - {}.)",
+        as_str(&signed_at),
+        as_str(&earliest),
+        as_str(&now),
+        format_duration(lifetime),
+    ))
 }
 
 /// Returns the error for a signature that can be parsed but is not valid.

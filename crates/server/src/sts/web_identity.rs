@@ -1,15 +1,26 @@
-//! The claims of a web identity token, which AssumeRoleWithWebIdentity repeats in its response. They are not verified.
+//! Reads the claims of a web identity token. Its signature is not verified.
+//!
+//! Source: IAM User Guide, "Available keys for AWS OIDC federation" and "Pass session tags in AWS STS".
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use keyrum_service::{Applicant, AssumeRoleInput, StsError, WebIdentityClaims};
 use serde_json::Value;
 
 use crate::protocol::error::ApiError;
 
 /// The allowed length of a token. Source: AWS STS API Reference, `WebIdentityToken`.
 const TOKEN_CHARS: RangeInclusive<usize> = 4..=20_000;
+
+/// The claims that are condition keys for every provider, besides `aud` and `oaud`. A condition on any other claim never
+/// sees a value in AWS.
+const COMMON_CLAIMS: &str = "amr email sub";
+
+const GITHUB: &str = "token.actions.githubusercontent.com";
+const GITHUB_CLAIMS: &str = "actor actor_id enterprise_id environment job_workflow_ref ref repository repository_id repository_owner_id workflow";
 
 /// The claims of a token, or null if the token is not a JSON Web Token.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,8 +38,55 @@ impl WebIdentity {
             )));
         }
         let payload = token.split('.').nth(1).unwrap_or_default();
-        let payload = URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();
+        let payload = URL_SAFE_NO_PAD
+            .decode(payload.trim_end_matches('='))
+            .unwrap_or_default();
         Ok(Self(serde_json::from_slice(&payload).unwrap_or_default()))
+    }
+
+    /// Returns a request that is made by the token's holder. Its session tags and source identity come from the token.
+    pub(super) fn apply_to(&self, input: AssumeRoleInput) -> AssumeRoleInput {
+        let tags = &self.0["https://aws.amazon.com/tags"];
+        let principal_tags = tags["principal_tags"].as_object().into_iter().flatten();
+        let principal_tags = principal_tags
+            .filter_map(|(key, value)| Some((key.clone(), texts(value).into_iter().next()?)));
+        AssumeRoleInput {
+            applicant: Applicant::WebIdentity(self.claims()),
+            tags: principal_tags.collect(),
+            transitive_tag_keys: texts(&tags["transitive_tag_keys"]),
+            source_identity: texts(&self.0["https://aws.amazon.com/source_identity"]).pop(),
+            external_id: None,
+            ..input
+        }
+    }
+
+    fn claims(&self) -> Result<WebIdentityClaims, StsError> {
+        let token = &self.0;
+        let (Some(issuer), Some(_), Some(expires), false) = (
+            token["iss"].as_str(),
+            token["sub"].as_str(),
+            token["exp"].as_u64(),
+            texts(&token["aud"]).is_empty(),
+        ) else {
+            return Err(StsError::InvalidToken(
+                "The ID Token provided is not a valid JWT. It needs the claims iss, sub, aud and exp.",
+            ));
+        };
+        let provider = issuer.strip_prefix("https://").unwrap_or(issuer);
+        let names = COMMON_CLAIMS
+            .split(' ')
+            .chain(GITHUB_CLAIMS.split(' ').filter(|_| provider == GITHUB));
+        let mut values: BTreeMap<_, _> = names.map(|name| (name, texts(&token[name]))).collect();
+        // The authorized party takes the place of the audience, which then remains as `oaud`.
+        values.insert("aud", texts(token.get("azp").unwrap_or(&token["aud"])));
+        values.insert("oaud", texts(&token["aud"]));
+        values.retain(|_, texts| !texts.is_empty());
+        Ok(WebIdentityClaims {
+            provider: provider.to_owned(),
+            values,
+            not_before: token["nbf"].as_u64().unwrap_or(0),
+            expires,
+        })
     }
 
     /// Returns the response's members for the claims that the token has.
@@ -44,4 +102,16 @@ impl WebIdentity {
             Some((member, value.as_str().or(value[0].as_str())?))
         })
     }
+}
+
+/// Returns the texts of a claim, which is a text or a list of them.
+fn texts(claim: &Value) -> Vec<String> {
+    let items = claim
+        .as_array()
+        .map_or(std::slice::from_ref(claim), Vec::as_slice);
+    items
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }

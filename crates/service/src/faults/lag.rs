@@ -4,7 +4,8 @@
 //! against that copy, and is rejected without being proposed if it fails there. A write that passes goes through the
 //! log as usual, so stale state never authorizes a write and never enters the state machine.
 //!
-//! A propagation delay does not apply to writes, but it hides a new user or role from them just as a lag does.
+//! A propagation delay hides a new user or role from writes just as a lag does. It hides everything else from them only
+//! with `propagation_affects_writes`, because programs may rely on writing to a key that they have just created.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +95,7 @@ impl FaultEffects {
         caller: &Caller,
         command: &Command,
     ) -> Result<(), ServiceError> {
-        if self.is_lagging() {
+        if self.is_lagging() || self.propagation_affects_writes {
             self.count_hidden_write();
             match decide(stale, Some(caller), self.world.clock.now(), command) {
                 // Ignore these refusals. They come from an outdated domain key version or feature level in the old

@@ -25,6 +25,7 @@ pub struct FaultEffects {
     hold: TransientHold,
     test_clock: bool,
     enforcement: Enforcement,
+    propagation_affects_writes: bool,
 }
 
 impl FaultEffects {
@@ -36,6 +37,7 @@ impl FaultEffects {
             hold: TransientHold::new(settings.hold_transient),
             test_clock: settings.test_clock,
             enforcement: settings.enforcement,
+            propagation_affects_writes: settings.propagation_affects_writes,
         })
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keyrum_consensus::IdentityProgress;
 use keyrum_runtime::lock;
-use keyrum_state::{ClaimedName, Enforcement, NoFallback, Refusal, State};
+use keyrum_state::{ClaimedName, Enforcement, Feature, NoFallback, Refusal, State};
 use keyrum_types::AccountId;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -61,6 +61,9 @@ impl IdentityManager {
     /// fall back. Every operation that needs a permission starts with this check, so all of them agree.
     pub async fn check_caller(&self, ctx: &RequestContext) -> Result<(), ServiceError> {
         self.check_caller_is_visible(ctx)?;
+        if ctx.caller.is_service() {
+            return Box::pin(self.log.require_feature(Feature::ServiceCallers)).await;
+        }
         let (caller, Some(arn)) = (&ctx.caller, ctx.caller.undeclared_role()) else {
             return Ok(());
         };

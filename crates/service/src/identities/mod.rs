@@ -90,7 +90,7 @@ pub enum IdentityError {
         /// The policy's name.
         policy: String,
     },
-    /// Only users and roles can have policies, and only users and accounts can have access keys.
+    /// Only users, roles and groups can have policies, and only users and accounts can have access keys.
     #[error("{name} cannot have {what}")]
     CannotHave {
         /// The identity.
@@ -363,7 +363,11 @@ impl IdentityManager {
             let policies = match &mut identity {
                 Identity::User(user) => &mut user.policies,
                 Identity::Role(role) => &mut role.policies,
-                Identity::Account(_) | Identity::SessionKey(_) | Identity::Policy(_) => {
+                Identity::Group(group) => &mut group.policies,
+                Identity::Account(_)
+                | Identity::SessionKey(_)
+                | Identity::Policy(_)
+                | Identity::InstanceProfile(_) => {
                     return Err(IdentityError::CannotHave {
                         name: owner.clone(),
                         what: "policies",
@@ -495,12 +499,14 @@ fn access_keys_of<'i>(
     match identity {
         Identity::Account(account) => Ok((account.account, &mut account.access_keys)),
         Identity::User(user) => Ok((user.account, &mut user.access_keys)),
-        Identity::Role(_) | Identity::SessionKey(_) | Identity::Policy(_) => {
-            Err(IdentityError::CannotHave {
-                name: name.clone(),
-                what: "access keys",
-            })
-        }
+        Identity::Role(_)
+        | Identity::SessionKey(_)
+        | Identity::Policy(_)
+        | Identity::Group(_)
+        | Identity::InstanceProfile(_) => Err(IdentityError::CannotHave {
+            name: name.clone(),
+            what: "access keys",
+        }),
     }
 }
 

@@ -159,7 +159,7 @@ fn in_creation_order(plan: &[AccountPlan]) -> Vec<PlannedIdentity<'_>> {
 
 impl PlannedIdentity<'_> {
     /// Builds the planned identity. It keeps the unique ID and the description of `existing`, if there is one. The plan
-    /// has all of its permissions, so managed policies are detached.
+    /// has all of its permissions, so managed policies are detached, and a user leaves its groups.
     fn to_identity(
         &self,
         existing: Option<&Identity>,
@@ -551,6 +551,12 @@ impl IdentityManager {
             existing
                 .iam_settings()
                 .is_none_or(|iam| iam.policy_arns().next().is_none()),
+        );
+        compare(
+            "groups",
+            existing
+                .iam_settings()
+                .is_none_or(|iam| iam.groups.is_empty()),
         );
         let mut same_keys = true;
         for plan in planned.access_keys() {

@@ -1,8 +1,8 @@
 //! Runs an IAM request as a transaction on the identities, with optimistic concurrency control.
 //!
 //! The request reads a linearizable view, and is authorized against it. Its write is proposed together with the
-//! revisions of its target, its caller and the caller's policies. The state machine rejects the write if any of them
-//! has changed, and the request then runs again. A revocation is therefore as atomic for IAM as it is for KMS.
+//! revisions of its target, its caller and the caller's groups and policies. The state machine rejects the write if any
+//! of them has changed, and the request then runs again. A revocation is therefore as atomic for IAM as it is for KMS.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,7 +65,10 @@ impl<'a> IamTransaction<'a> {
         let iam = self
             .get(caller.identity_name())
             .and_then(Identity::iam_settings);
-        for arn in iam.into_iter().flat_map(|iam| iam.policy_arns()) {
+        for group in iam.into_iter().flat_map(|iam| state.groups_of(iam)) {
+            self.get(IdentityName::Group(group.account, group.name.clone()));
+        }
+        for arn in iam.into_iter().flat_map(|iam| state.policy_arns_of(iam)) {
             if let Some(PolicyArn {
                 account: Some(account),
                 name,
@@ -127,7 +130,7 @@ impl<'a> IamTransaction<'a> {
         self.state.region_time(self.manager.world.clock.now())
     }
 
-    /// Generates the unique ID of a user, role or policy.
+    /// Generates the unique ID of an entity.
     pub fn new_unique_id(&self, prefix: &str) -> String {
         self.manager.new_unique_id(prefix)
     }
@@ -232,7 +235,15 @@ impl IdentityManager {
             }
             self.check_home()?;
             self.check_no_outage()?;
-            self.log.require_feature(Feature::IamApi).await?;
+            let has_groups = put
+                .as_ref()
+                .is_some_and(|put| put.level() >= Feature::Groups.level());
+            let feature = if has_groups {
+                Feature::Groups
+            } else {
+                Feature::IamApi
+            };
+            self.log.require_feature(feature).await?;
             self.ensure_session_key().await?;
             match self
                 .log

@@ -8,22 +8,15 @@
 //! has *undeclared* callers, who may assume a role without authorization if its name falls back to the root user
 //! ([`State::fallback`]).
 //!
-//! Trust policies are evaluated by the same engine as key policies, with the role as the resource.
-//!
 //! Source: AWS STS API Reference, AssumeRole and GetSessionToken; IAM User Guide, "Temporary security credentials in
 //! IAM".
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy,
-    MalformedPolicy, PolicyKind, PrincipalKind, Requester, ResourceSide, decide,
-};
+use keyrum_authz::{MalformedPolicy, PrincipalKind};
 use keyrum_consensus::ReadMode;
-use keyrum_state::{Caller, Feature, NoFallback, Role, State, global_condition_values};
+use keyrum_state::{Caller, Feature, NoFallback, Role, State};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
@@ -34,6 +27,9 @@ use crate::identities::{
 use crate::{RequestContext, Service, ServiceError};
 
 mod options;
+mod trust;
+
+pub use trust::{Applicant, WebIdentityClaims};
 
 /// The minimum session duration, in seconds.
 const DURATION_SECONDS_MIN: u32 = 900;
@@ -70,8 +66,8 @@ pub struct AssumeRoleInput {
     pub source_identity: Option<String>,
     /// The external ID, which the role's trust policy may require.
     pub external_id: Option<String>,
-    /// Whether the action is AssumeRoleWithWebIdentity. Keyrum has no identity providers, so it verifies no token.
-    pub by_web_identity: bool,
+    /// Who asks for the session.
+    pub applicant: Applicant,
     /// The session's access key ID, if another emulator has chosen it. Clients cannot set it.
     pub access_key: Option<String>,
     /// Whether another emulator has the role, for example from a CloudFormation stack. Clients cannot set it.
@@ -167,10 +163,23 @@ pub enum StsError {
     TooLarge(String),
     /// No identity provider can verify the web identity token. InvalidIdentityToken.
     #[error(
-        "No OpenIDConnect provider found in your account. Keyrum has no identity providers, so only an undeclared \
-         caller can use AssumeRoleWithWebIdentity, and only for an undeclared role."
+        "No OpenIDConnect provider found in your account. Keyrum cannot verify a token, so it accepts none on an \
+         endpoint that requires declared credentials."
     )]
     NoIdentityProvider,
+    /// The web identity token is malformed, or not valid yet. InvalidIdentityToken.
+    #[error("{0}")]
+    InvalidToken(&'static str),
+    /// The web identity token has expired. ExpiredTokenException.
+    #[error(
+        "Token expired: current date/time {now} must be before the expiration date/time {expires}"
+    )]
+    ExpiredToken {
+        /// The current time, in seconds since 1970.
+        now: u64,
+        /// The token's `exp` claim.
+        expires: u64,
+    },
     /// This Region does not have the session key yet, so the caller should retry. InternalFailure.
     #[error(
         "the key that encrypts STS session tokens has not been replicated to this Region yet; try again"
@@ -216,7 +225,7 @@ impl RoleRequest<'_> {
             ..
         } = *self;
         let partition = state.region().partition();
-        let denied = || access_denied(caller, "AssumeRole", role_arn);
+        let denied = || access_denied(caller, self.input.applicant.action(), role_arn);
         let role = state.role(account, name);
         let Some(role) = role.filter(|role| role.arn(partition) == role_arn) else {
             // A user or role must not learn which roles another account has.
@@ -237,66 +246,6 @@ impl RoleRequest<'_> {
         Ok(role)
     }
 
-    /// Checks that the policies allow the caller to assume the role for the requested time.
-    fn authorize(&self, state: &State, caller: &Caller, role: &Role) -> Result<(), StsError> {
-        let Self {
-            input,
-            role_arn,
-            account,
-            session,
-            seconds,
-            ref options,
-            ..
-        } = *self;
-        let denied = || access_denied(caller, "AssumeRole", role_arn);
-        if input.by_web_identity {
-            return Err(StsError::NoIdentityProvider);
-        }
-        let resolved = state.resolve_caller(caller).ok_or_else(denied)?;
-        let requester = resolved.requester();
-        // An undeclared caller only poses as a root user, and may assume a role that IAM created in an undeclared account.
-        if requester.kind == PrincipalKind::Root
-            && (caller.is_declared() || state.account_is_declared(account))
-        {
-            return Err(StsError::AccessDenied(
-                "Roles may not be assumed by root accounts.".to_owned(),
-            ));
-        }
-        let context = AssumeRoleContext::of(state, caller, role, input, session);
-        let caller_policies = resolved.identity_policies();
-        // Inherited tags and an inherited source identity need the same permissions as requested ones.
-        for (action, is_needed) in [
-            ("AssumeRole", true),
-            ("TagSession", !options.tags.is_empty()),
-            ("SetSourceIdentity", options.source_identity.is_some()),
-        ] {
-            if is_needed
-                && !is_allowed(
-                    requester,
-                    &caller_policies,
-                    role,
-                    role_arn,
-                    action,
-                    &context,
-                )
-            {
-                return Err(access_denied(caller, action, role_arn));
-            }
-        }
-        // Check the duration only after authorization, so that an unauthorized caller does not learn the role's
-        // maximum.
-        if seconds > role.session_seconds_max {
-            return Err(StsError::Validation(
-                "The requested DurationSeconds exceeds the MaxSessionDuration set for this role."
-                    .to_owned(),
-            ));
-        }
-        if requester.kind == PrincipalKind::AssumedRole && seconds > HOUR_SECONDS {
-            return Err(role_chaining_limit_error());
-        }
-        Ok(())
-    }
-
     /// Checks the session's policies, and returns their packed size.
     fn check_session_policies(&self, state: &State) -> Result<Option<u32>, StsError> {
         options::check_policy_arns(state, self.account, &self.options)?;
@@ -309,12 +258,15 @@ impl Service {
     pub async fn assume_role(
         &self,
         ctx: &RequestContext,
-        input: AssumeRoleInput,
+        mut input: AssumeRoleInput,
     ) -> Result<AssumeRoleOutput, StsError> {
+        if let Applicant::TrustedService(_) = input.applicant {
+            trust::complete_request(&*self.read_for_session(ctx).await?, &ctx.caller, &mut input)?;
+        }
         let mut request = self.validate_assume_role(&input).await?;
         let RoleRequest { account, name, .. } = request;
         let caller = &ctx.caller;
-        if !input.by_web_identity {
+        if !input.applicant.is_web_identity() {
             self.identities().check_caller(ctx).await?;
             options::inherit(&mut request.options, caller)?;
         }
@@ -340,7 +292,10 @@ impl Service {
         // services. Its name does not fall back, so the session gives no access here.
         let is_for_upstream =
             input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
-        if !caller.is_declared() && (fallback.is_ok() || is_for_upstream) {
+        // A misspelled role must not pass a test of what a service's role may do.
+        let is_for_service =
+            caller.is_service() || matches!(input.applicant, Applicant::TrustedService(_));
+        if !caller.is_declared() && !is_for_service && (fallback.is_ok() || is_for_upstream) {
             self.log().require_feature(Feature::UndeclaredRoles).await?;
             if fallback.is_ok() {
                 warn_about_fallback(&state, account, request.role_arn);
@@ -349,7 +304,7 @@ impl Service {
         }
         // In all other cases, the role must exist, and the policies must allow the caller to assume it.
         let role = request.find_role(&state, caller, fallback)?;
-        request.authorize(&state, caller, role)?;
+        trust::authorize(&request, &state, caller, role, self.inner.world.clock.now())?;
         self.assume_declared_role(&state, role, request)
     }
 
@@ -574,100 +529,6 @@ fn access_denied(caller: &Caller, action: &str, resource: &str) -> StsError {
         "User: {} is not authorized to perform: sts:{action} on resource: {resource}",
         caller.arn
     ))
-}
-
-/// Returns whether the role's trust policy and the caller's own policies allow an action.
-fn is_allowed(
-    requester: Requester<'_>,
-    caller_policies: &IdentitySide<'_>,
-    role: &Role,
-    role_arn: &str,
-    action: &'static str,
-    context: &AssumeRoleContext<'_>,
-) -> bool {
-    let request = AuthorizationRequest {
-        requester,
-        service: "sts",
-        action,
-        resource: role_arn,
-        context,
-        // Corrections to policy evaluation apply only once all nodes of the Region support them.
-        revised_rules: context.state.has(Feature::CorrectedEvaluation),
-    };
-    // The role takes the place of a key, and its trust policy that of the key policy.
-    let resource = ResourceSide::Key {
-        owner: role.account,
-        policy: role
-            .trust
-            .parsed(PolicyKind::Trust)
-            .map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
-        grant: None,
-    };
-    decide(&request, caller_policies, &resource).is_ok()
-}
-
-/// The condition keys of a request to assume a role.
-struct AssumeRoleContext<'r> {
-    state: &'r State,
-    caller: &'r Caller,
-    owner: AccountId,
-    conditions: BTreeMap<String, ConditionValues<'static>>,
-}
-
-impl<'r> AssumeRoleContext<'r> {
-    fn of(
-        state: &'r State,
-        caller: &'r Caller,
-        role: &Role,
-        input: &AssumeRoleInput,
-        session_name: &str,
-    ) -> Self {
-        let one = |value: &str| ConditionValues::One(Cow::Owned(value.to_owned()));
-        let mut conditions =
-            BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
-        if let Some(id) = &input.external_id {
-            conditions.insert("sts:externalid".to_owned(), one(id));
-        }
-        if let Some(name) = &input.source_identity {
-            conditions.insert("sts:sourceidentity".to_owned(), one(name));
-        }
-        for (name, value) in &input.tags {
-            conditions.insert(
-                format!("aws:requesttag/{}", name.to_ascii_lowercase()),
-                one(value),
-            );
-        }
-        for (name, value) in &role.tags {
-            let name = name.to_ascii_lowercase();
-            conditions.insert(format!("aws:resourcetag/{name}"), one(value));
-            conditions.insert(format!("iam:resourcetag/{name}"), one(value));
-        }
-        let tag_keys = input.tags.iter().map(|(name, _)| name.clone()).collect();
-        for (key, names) in [
-            ("aws:tagkeys", tag_keys),
-            ("sts:transitivetagkeys", input.transitive_tag_keys.clone()),
-        ] {
-            if !Vec::is_empty(&names) {
-                let names = names.into_iter().map(Cow::Owned).collect();
-                conditions.insert(key.to_owned(), ConditionValues::Many(names));
-            }
-        }
-        Self {
-            state,
-            caller,
-            owner: role.account,
-            conditions,
-        }
-    }
-}
-
-impl ConditionContext for AssumeRoleContext<'_> {
-    fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
-        if let Some(values) = self.conditions.get(key) {
-            return Some(values.clone());
-        }
-        global_condition_values(self.state, self.caller, self.owner, key)
-    }
 }
 
 /// Parses a role's ARN into its account and its name without the path.

@@ -75,9 +75,11 @@ impl IdentityManager {
                 };
                 caller_of_session(state, &self.bare_session(*account, role))
             }
-            IdentityName::SessionKey(_) | IdentityName::Policy(..) | IdentityName::AccessKey(_) => {
-                None
-            }
+            IdentityName::SessionKey(_)
+            | IdentityName::Policy(..)
+            | IdentityName::Group(..)
+            | IdentityName::InstanceProfile(..)
+            | IdentityName::AccessKey(_) => None,
         }
     }
 

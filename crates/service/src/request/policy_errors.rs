@@ -27,7 +27,11 @@ impl PolicyTexts {
                     let attached = role.policies.values().chain(&role.boundary);
                     texts(&mut attached.chain([&role.trust]))
                 }
-                Identity::Account(_) | Identity::SessionKey(_) | Identity::Policy(_) => Vec::new(),
+                Identity::Group(group) => texts(&mut group.policies.values()),
+                Identity::Account(_)
+                | Identity::SessionKey(_)
+                | Identity::Policy(_)
+                | Identity::InstanceProfile(_) => Vec::new(),
             },
             _ => Vec::new(),
         })

@@ -16,6 +16,7 @@ use keyrum_types::{
     UnixMillis,
 };
 
+use crate::records::caller::SOURCE_ACCOUNT;
 use crate::records::stored_policy::POLICY_NAME;
 use crate::{
     Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State, command,
@@ -139,6 +140,9 @@ pub fn global_condition_values<'a>(
             let seconds = state.region_time(details.at?).0 / 1000;
             Some(owned_text(seconds.to_string()))
         }
+        "aws:principalorgid" | "aws:principalorgpaths" if caller.is_service() => None,
+        "aws:sourceorgid" => organization_id(state, source_account(state, caller)?),
+        "aws:sourceorgpaths" => organization_paths(state, source_account(state, caller)?),
         "aws:principalorgid" => organization_id(state, caller.account),
         "aws:principalorgpaths" => organization_paths(state, caller.account),
         "aws:resourceorgid" => organization_id(state, owner),
@@ -153,6 +157,15 @@ pub fn global_condition_values<'a>(
         }
         _ => None,
     }
+}
+
+/// Returns the account of the resource for which an AWS service makes the request.
+fn source_account(state: &State, caller: &Caller) -> Option<AccountId> {
+    let account = caller.conditions.get(SOURCE_ACCOUNT)?.first()?;
+    account
+        .parse()
+        .ok()
+        .filter(|_| state.has(Feature::ServiceCallers))
 }
 
 /// Returns the ID of the account's organization, which is the first segment of the account's organization path.

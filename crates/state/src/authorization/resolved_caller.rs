@@ -9,12 +9,12 @@ use std::borrow::Cow;
 use keyrum_authz::{IdentitySide, Policy, PolicyKind, PrincipalKind, Requester};
 use keyrum_types::{AccountId, resource_of};
 
-use crate::Feature;
 use crate::authorization::fallback::ClaimedName;
 use crate::records::caller::Caller;
 use crate::records::stored_policy::StoredPolicy;
 use crate::state::State;
 use crate::state::identities::AccessKeyOwner;
+use crate::{AppliedPolicy, Feature};
 
 /// A caller, with the principal type and the policies that the state's identities give it.
 #[derive(Debug)]
@@ -96,7 +96,6 @@ impl State {
         let session_policies: Vec<Policy> = texts
             .map(|text| Policy::parse(text, PolicyKind::Session).ok())
             .collect::<Option<_>>()?;
-        let resource = resource_of(&caller.arn)?;
         let caller_id = &caller.details.unique_id;
         let resolved = |kind, role_arn, unique_id| ResolvedCaller {
             caller,
@@ -108,7 +107,11 @@ impl State {
             session_policies,
             is_exempt_despite_boundary: !self.has(Feature::BoundaryDefeatsNotPrincipal),
         };
-        let partition = self.partition();
+        if caller.is_service() {
+            let service = resolved(PrincipalKind::Service, None, Cow::Borrowed(&caller.arn));
+            return self.has(Feature::ServiceCallers).then_some(service);
+        }
+        let (resource, partition) = (resource_of(&caller.arn)?, self.partition());
         // The resource part of the ARN is `root`, `user/PATH/NAME` or `assumed-role/ROLE/SESSION_NAME`.
         match resource.split_once('/') {
             None if resource == "root" => {
@@ -159,10 +162,10 @@ impl State {
 
 /// Parses all identity policies. Returns `None` if one is missing or invalid, because it might contain a Deny.
 fn parse_policies<'s>(
-    policies: impl Iterator<Item = (&'s String, Option<&'s StoredPolicy>)>,
+    policies: impl Iterator<Item = AppliedPolicy<'s>>,
 ) -> Option<Vec<&'s Policy>> {
     policies
-        .map(|(_, policy)| policy?.parsed(PolicyKind::Identity))
+        .map(|policy| policy.document?.parsed(PolicyKind::Identity))
         .collect()
 }
 

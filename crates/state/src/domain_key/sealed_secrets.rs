@@ -290,7 +290,12 @@ impl Identity {
     fn sealed_secrets(&self) -> impl Iterator<Item = &SealedMaterial> {
         let session = match self {
             Self::SessionKey(key) => Some(&key.secret),
-            Self::Account(_) | Self::User(_) | Self::Role(_) | Self::Policy(_) => None,
+            Self::Account(_)
+            | Self::User(_)
+            | Self::Role(_)
+            | Self::Policy(_)
+            | Self::Group(_)
+            | Self::InstanceProfile(_) => None,
         };
         let keys = self.access_keys().iter().map(|key| &key.secret);
         keys.chain(session)

@@ -1,6 +1,6 @@
 //! Decides `PutIdentity`, `DeleteIdentity`, `ChangeIdentities` and `ShareIdentities`.
 //!
-//! An *identity* is an account, a user, a role, a managed policy or a *session key*, which encrypts session tokens.
+//! An *identity* is an account, one of its IAM entities, or a *session key*, which encrypts session tokens.
 //! Only one Region, the identities' *home Region*, may change them.
 //!
 //! Every change gets the next *revision*, from one counter for all identities. An update contains the complete identity
@@ -12,7 +12,9 @@ use super::validation;
 use crate::records::identity::{
     Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User,
 };
-use crate::{Event, Feature, IamSettings, ManagedPolicy, Outcome, Refusal, State};
+use crate::{
+    Event, Feature, Group, IamSettings, InstanceProfile, ManagedPolicy, Outcome, Refusal, State,
+};
 
 /// The maximum number of declared accounts. Each costs every Region one row and one message.
 pub const ACCOUNTS_MAX: usize = 1_000;
@@ -25,6 +27,12 @@ pub const ROLES_PER_ACCOUNT_MAX: usize = 1_000;
 
 /// The maximum number of managed policies in an account. Source: IAM User Guide, "IAM and AWS STS quotas".
 const POLICIES_PER_ACCOUNT_MAX: usize = 1_500;
+
+/// The maximum number of groups in an account. Source: IAM User Guide, "IAM and AWS STS quotas".
+const GROUPS_PER_ACCOUNT_MAX: usize = 300;
+
+/// The maximum number of instance profiles in an account. Source: IAM User Guide, "IAM and AWS STS quotas".
+const PROFILES_PER_ACCOUNT_MAX: usize = 1_000;
 
 /// The maximum number of access keys of a user or an account root. Source: IAM User Guide, "IAM and AWS STS quotas".
 pub const ACCESS_KEYS_MAX: usize = 2;
@@ -93,10 +101,7 @@ pub(crate) fn put(
     at: UnixMillis,
 ) -> Outcome {
     require_writable(state)?;
-    let needed = identity.level();
-    if state.feature_level() < needed {
-        return Err(Refusal::FeatureLevelTooLow { needed });
-    }
+    require_level_of(state, identity)?;
     check_revision(state, &identity.name(), expected)?;
     let needs_account = true;
     let existing = check_put(state, identity, needs_account)?;
@@ -106,6 +111,14 @@ pub(crate) fn put(
     }
     let identity = without_revoked_keys(state, existing, identity);
     Ok(steps.finish_with_put(with_creation_dates(&identity, existing, at), existing))
+}
+
+fn require_level_of(state: &State, identity: &Identity) -> Result<(), Refusal> {
+    let needed = identity.level();
+    if state.feature_level() < needed {
+        return Err(Refusal::FeatureLevelTooLow { needed });
+    }
+    Ok(())
 }
 
 /// Returns `identity` without the keys that its `previous` version still lists although they are deleted. A log loss can
@@ -148,15 +161,15 @@ impl Steps {
         self.events.push(event);
     }
 
-    /// Deletes an identity, or the old name of a renamed user.
+    /// Deletes an identity, or the old name of a renamed user or group.
     ///
-    /// A user's unique ID gets a tombstone too, which voids its versions so far under any name. The name's own tombstone
-    /// is not enough, because it disappears when another user takes the name.
+    /// The unique ID of these two gets a tombstone too, which voids its versions so far under any name. The name's own
+    /// tombstone is not enough, because it disappears when another identity takes the name.
     fn delete_identity(&mut self, identity: &Identity) {
-        if let Identity::User(user) = identity
+        if let Identity::User(User { id, .. }) | Identity::Group(Group { id, .. }) = identity
             && self.state.has(Feature::PermanentTombstones)
         {
-            self.delete(IdentityName::AccessKey(user.id.clone()));
+            self.delete(IdentityName::AccessKey(id.clone()));
         }
         self.delete(identity.name());
     }
@@ -192,6 +205,7 @@ pub(crate) fn change(
     identity: Option<&Identity>,
 ) -> Outcome {
     state.require(Feature::IamApi)?;
+    identity.map_or(Ok(()), |identity| require_level_of(state, identity))?;
     require_writable(state)?;
     for (name, revision) in based_on {
         check_revision(state, name, Some(*revision))?;
@@ -203,7 +217,7 @@ pub(crate) fn change(
     steps.delete_access_keys(previous, identity);
     // A renamed user's IDs are free only after the deletion.
     if let Some(name) = deleted {
-        steps.delete_identity(check_delete(state, name)?);
+        steps.delete_identity(check_delete(state, name, identity)?);
     }
     let Some(identity) = identity else {
         return Ok(steps.events);
@@ -244,7 +258,19 @@ fn check_put<'s>(
             "it refers to a managed policy that does not exist",
         ));
     }
+    let is_new = |id: &String| !group_ids(existing).any(|old| old == id);
+    if group_ids(Some(identity)).any(|id| is_new(id) && state.group_with_id(id).is_none()) {
+        return Err(invalid(
+            &name,
+            "it is a member of a group that does not exist",
+        ));
+    }
     Ok(existing)
+}
+
+fn group_ids(identity: Option<&Identity>) -> impl Iterator<Item = &String> {
+    let iam = identity.and_then(Identity::iam_settings);
+    iam.into_iter().flat_map(|iam| &iam.groups)
 }
 
 fn policy_arns(identity: Option<&Identity>) -> impl Iterator<Item = &String> {
@@ -304,6 +330,16 @@ fn check_can_create(
                 "managed policies in an account",
             )
         }
+        IdentityName::Group(..) => check_limit(
+            state.count_of_same_kind(name),
+            GROUPS_PER_ACCOUNT_MAX,
+            "groups in an account",
+        ),
+        IdentityName::InstanceProfile(..) => check_limit(
+            state.count_of_same_kind(name),
+            PROFILES_PER_ACCOUNT_MAX,
+            "instance profiles in an account",
+        ),
         IdentityName::AccessKey(_) => unreachable!("no identity has the name of an access key"),
         IdentityName::SessionKey(version) => {
             let newest = state.newest_session_key().map_or(0, |key| key.version);
@@ -368,6 +404,8 @@ fn with_creation_dates(
             | Identity::User(User { created, .. })
             | Identity::Role(Role { created, .. })
             | Identity::Policy(ManagedPolicy { created, .. })
+            | Identity::Group(Group { created, .. })
+            | Identity::InstanceProfile(InstanceProfile { created, .. })
             | Identity::SessionKey(SessionKey { created, .. }),
         ) => *created,
         None => at,
@@ -378,6 +416,8 @@ fn with_creation_dates(
         Identity::Role(role) => role.created = created,
         Identity::SessionKey(key) => key.created = created,
         Identity::Policy(policy) => policy.created = created,
+        Identity::Group(group) => group.created = created,
+        Identity::InstanceProfile(profile) => profile.created = created,
     }
     if let Identity::Account(Account { access_keys, .. })
     | Identity::User(User { access_keys, .. }) = &mut identity
@@ -396,7 +436,7 @@ fn with_creation_dates(
 pub(crate) fn delete(state: &State, name: &IdentityName, expected: Option<u64>) -> Outcome {
     require_writable(state)?;
     check_revision(state, name, expected)?;
-    let identity = check_delete(state, name)?;
+    let identity = check_delete(state, name, None)?;
     let mut steps = Steps::on(state);
     if state.has(Feature::PermanentTombstones) {
         steps.delete_access_keys(Some(identity), None);
@@ -405,8 +445,12 @@ pub(crate) fn delete(state: &State, name: &IdentityName, expected: Option<u64>) 
     Ok(steps.events)
 }
 
-/// Checks that an identity can be deleted, and returns it.
-fn check_delete<'s>(state: &'s State, name: &IdentityName) -> Result<&'s Identity, Refusal> {
+/// Checks that an identity can be deleted, and returns it. `successor` is the identity that the same command stores.
+fn check_delete<'s>(
+    state: &'s State,
+    name: &IdentityName,
+    successor: Option<&Identity>,
+) -> Result<&'s Identity, Refusal> {
     let Some(record) = state.identity(name) else {
         return Err(Refusal::NoSuchIdentity { name: name.clone() });
     };
@@ -430,6 +474,15 @@ fn check_delete<'s>(state: &'s State, name: &IdentityName) -> Result<&'s Identit
         {
             return Err(invalid(name, "it is attached to a user or role"));
         }
+    }
+    // A missing group might have had a Deny, so its members would be denied everything.
+    if let Identity::Group(group) = &record.identity
+        && successor.and_then(Identity::unique_id) != Some(&group.id)
+        && state
+            .users(group.account)
+            .any(|user| user.iam.groups.contains(&group.id))
+    {
+        return Err(invalid(name, "it still has members"));
     }
     Ok(&record.identity)
 }

@@ -24,6 +24,7 @@ use super::changes::{DELETED_IDENTITIES_MAX, next_revision};
 use super::merge;
 use crate::legacy::identity_merge;
 use crate::messaging::outbox::send;
+use crate::records::group::Group;
 use crate::records::identity::{
     Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, User,
 };
@@ -211,11 +212,12 @@ fn publish(state: &mut State, update: IdentityUpdate) {
     }
 }
 
-/// Replaces an identity or its tombstone, and deletes the versions of a user that its unique ID's tombstone voids.
+/// Replaces an identity or its tombstone, and deletes the versions of a user or group that its unique ID's tombstone voids.
 fn store(state: &mut State, update: &IdentityUpdate) {
     replace(state, update);
     let id = match (&update.name, &update.identity) {
-        (IdentityName::AccessKey(id), _) | (_, Some(Identity::User(User { id, .. }))) => id,
+        (IdentityName::AccessKey(id), _)
+        | (_, Some(Identity::User(User { id, .. }) | Identity::Group(Group { id, .. }))) => id,
         _ => return,
     };
     if state.has(Feature::PermanentTombstones) {

@@ -7,7 +7,7 @@
 use keyrum_authz::{Policy, PolicyKind};
 
 use crate::records::identity::{AccessKey, Account, Identity, Role, SessionKey, User};
-use crate::{ManagedPolicy, Refusal, StoredPolicy};
+use crate::{Group, InstanceProfile, ManagedPolicy, Refusal, StoredPolicy};
 
 /// The maximum total length of the policies of a user or a role, in characters, not counting white space.
 /// Deviation: AWS allows 2,048 characters for a user's inline policies. An identity file may use more, because it has no
@@ -30,7 +30,8 @@ pub const SESSION_SECONDS_MIN: u32 = 3_600;
 pub const SESSION_SECONDS_MAX: u32 = 43_200;
 
 const NAME_CHARS_MAX: usize = 64;
-const POLICY_NAME_CHARS_MAX: usize = 128;
+/// The limit for the names of policies, groups and instance profiles.
+const LONG_NAME_CHARS_MAX: usize = 128;
 const PATH_CHARS_MAX: usize = 512;
 const TAGS_MAX: usize = 50;
 const TAG_NAME_CHARS_MAX: usize = 128;
@@ -47,6 +48,8 @@ pub(super) fn check(identity: &Identity, include_parse_cause: bool) -> Result<()
         Identity::Role(role) => check_role(role, include_parse_cause),
         Identity::SessionKey(key) => check_session_key(key),
         Identity::Policy(policy) => check_managed_policy(policy),
+        Identity::Group(group) => check_group(group, include_parse_cause),
+        Identity::InstanceProfile(profile) => check_instance_profile(profile),
     };
     checked.map_err(|problem| Refusal::InvalidIdentity {
         name: identity.name(),
@@ -128,7 +131,7 @@ fn check_role(role: &Role, include_parse_cause: bool) -> Validation {
 }
 
 fn check_managed_policy(policy: &ManagedPolicy) -> Validation {
-    check_name(&policy.name, POLICY_NAME_CHARS_MAX)?;
+    check_name(&policy.name, LONG_NAME_CHARS_MAX)?;
     check_path(&policy.path)?;
     check_id(&policy.id, "ANPA")?;
     check_tags(&policy.tags)?;
@@ -141,6 +144,20 @@ fn check_managed_policy(policy: &ManagedPolicy) -> Validation {
     versions.values().try_for_each(|version| {
         check_policy("a version", &version.document, kind, BOUNDARY_CHARS_MAX)
     })
+}
+
+fn check_group(group: &Group, include_parse_cause: bool) -> Validation {
+    check_name(&group.name, LONG_NAME_CHARS_MAX)?;
+    check_path(&group.path)?;
+    check_id(&group.id, "AGPA")?;
+    check_policies(&group.policies, include_parse_cause)
+}
+
+fn check_instance_profile(profile: &InstanceProfile) -> Validation {
+    check_name(&profile.name, LONG_NAME_CHARS_MAX)?;
+    check_path(&profile.path)?;
+    check_id(&profile.id, "AIPA")?;
+    check_tags(&profile.tags)
 }
 
 fn check_session_key(key: &SessionKey) -> Validation {
@@ -175,7 +192,7 @@ fn check_path(path: &str) -> Validation {
     )
 }
 
-/// Checks the unique ID of a user or a role. IAM starts these with `AIDA` and `AROA` respectively.
+/// Checks a unique ID, which IAM starts with a prefix for each kind of entity.
 fn check_id(id: &str, prefix: &str) -> Validation {
     let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
     require(
@@ -221,9 +238,9 @@ fn check_policies(
         )
     })?;
     for (name, policy) in policies {
-        require(is_name(name, POLICY_NAME_CHARS_MAX), || {
+        require(is_name(name, LONG_NAME_CHARS_MAX), || {
             format!(
-                "the policy's name {name:?} is not 1 to {POLICY_NAME_CHARS_MAX} letters, digits and _+=,.@-"
+                "the policy's name {name:?} is not 1 to {LONG_NAME_CHARS_MAX} letters, digits and _+=,.@-"
             )
         })?;
         let what = format!("the policy {name}");

@@ -285,7 +285,8 @@ impl SplitIdentity {
                 swap(&mut user.policies, &mut self.policies);
             }
             Identity::Role(role) => swap(&mut role.policies, &mut self.policies),
-            Identity::SessionKey(_) | Identity::Policy(_) => {}
+            Identity::Group(group) => swap(&mut group.policies, &mut self.policies),
+            Identity::SessionKey(_) | Identity::Policy(_) | Identity::InstanceProfile(_) => {}
         }
     }
 

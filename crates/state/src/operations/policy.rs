@@ -90,7 +90,10 @@ pub(crate) fn check_principals(
             state.principal_exists(name, enforcement)
         }
         NamedPrincipal::Root { partition, .. } => state.allows_partition(partition),
-        NamedPrincipal::Anyone | NamedPrincipal::Account(_) | NamedPrincipal::Service(_) => true,
+        NamedPrincipal::Anyone
+        | NamedPrincipal::Account(_)
+        | NamedPrincipal::Service(_)
+        | NamedPrincipal::Federated(_) => true,
     };
     let all_exist = policy.named_principals().all(exists);
     if all_exist {

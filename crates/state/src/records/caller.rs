@@ -26,12 +26,17 @@ pub const TRANSITIVE_TAGS: &str = "keyrum:transitivetags";
 /// The condition key of a role session's source identity.
 pub const SOURCE_IDENTITY: &str = "aws:sourceidentity";
 
+/// The condition key of the account that owns the resource for which an AWS service makes a request.
+pub const SOURCE_ACCOUNT: &str = "aws:sourceaccount";
+
 /// The principal on whose behalf a command is decided, with all of its attributes that authorization can use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// The account the caller belongs to.
+    /// The account the caller belongs to. For an AWS service, this is the account in which it looks up key IDs and
+    /// aliases.
     pub account: AccountId,
-    /// The caller's ARN, such as `arn:aws:iam::000000000000:root`.
+    /// The caller's ARN, such as `arn:aws:iam::000000000000:root`, or the name of an AWS service, such as
+    /// `sns.amazonaws.com`.
     pub arn: String,
     /// The values of policy condition keys, by lowercase name.
     pub conditions: BTreeMap<String, Vec<String>>,
@@ -68,6 +73,11 @@ impl Caller {
     /// Returns whether the caller is an account's root user.
     pub fn is_root(&self) -> bool {
         self.arn.ends_with(":root")
+    }
+
+    /// Returns whether the caller is an AWS service that acts as itself.
+    pub fn is_service(&self) -> bool {
+        !self.arn.starts_with("arn:") && self.arn.contains('.')
     }
 
     /// Returns whether the caller is a declared identity, whose signature was verified.

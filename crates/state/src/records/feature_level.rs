@@ -86,10 +86,14 @@ pub enum Feature {
     BoundaryDefeatsNotPrincipal,
     /// A session token can be padded to a requested size.
     TokenPadding,
+    /// Groups and instance profiles exist.
+    Groups,
+    /// An AWS service can be the caller.
+    ServiceCallers,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 14;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 15;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {
@@ -141,6 +145,7 @@ impl Feature {
             | Self::DenyingManagedPolicies
             | Self::BoundaryDefeatsNotPrincipal
             | Self::TokenPadding => const { supported(14) },
+            Self::Groups | Self::ServiceCallers => const { supported(15) },
         }
     }
 

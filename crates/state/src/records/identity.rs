@@ -1,5 +1,5 @@
-//! Accounts, users, roles, managed policies and session keys, as they are stored and replicated. Each of these is an
-//! *identity*.
+//! Accounts, users, groups, roles, instance profiles, managed policies and session keys, as they are stored and
+//! replicated. Each of these is an *identity*.
 //!
 //! An account is *declared* if an operator has created it in the state. Secrets are *sealed*, which means encrypted
 //! under the Region's root key (the *domain key*), and are bound to a name without which they cannot be decrypted.
@@ -14,6 +14,7 @@ use keyrum_types::{AccountId, Region, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::records::feature_level::Feature;
+use crate::records::group::{Group, InstanceProfile};
 use crate::records::managed_policy::{IamSettings, ManagedPolicy};
 use crate::records::stored_policy::StoredPolicy;
 
@@ -31,8 +32,13 @@ pub enum IdentityName {
     /// A customer managed policy, by account and name without the path.
     Policy(AccountId, String),
     /// A deleted access key, by its ID. It exists only as a tombstone, which keeps a cluster that
-    /// accepts unknown access keys from accepting this one. The tombstone of a user's unique ID has this form too.
+    /// accepts unknown access keys from accepting this one. The tombstone of a user's or group's unique ID has this
+    /// form too.
     AccessKey(String),
+    /// A group, by account and name without the path.
+    Group(AccountId, String),
+    /// An instance profile, by account and name without the path.
+    InstanceProfile(AccountId, String),
 }
 
 impl IdentityName {
@@ -42,6 +48,10 @@ impl IdentityName {
             Self::User(account, name) => Self::User(*account, name.to_ascii_lowercase()),
             Self::Role(account, name) => Self::Role(*account, name.to_ascii_lowercase()),
             Self::Policy(account, name) => Self::Policy(*account, name.to_ascii_lowercase()),
+            Self::Group(account, name) => Self::Group(*account, name.to_ascii_lowercase()),
+            Self::InstanceProfile(account, name) => {
+                Self::InstanceProfile(*account, name.to_ascii_lowercase())
+            }
             Self::Account(_) | Self::SessionKey(_) | Self::AccessKey(_) => self.clone(),
         }
     }
@@ -50,7 +60,10 @@ impl IdentityName {
     pub(crate) fn level(&self) -> u32 {
         match self {
             Self::Policy(..) | Self::AccessKey(_) => Feature::IamApi.level(),
-            _ => Feature::Authorization.level(),
+            Self::Group(..) | Self::InstanceProfile(..) => Feature::Groups.level(),
+            Self::Account(_) | Self::User(..) | Self::Role(..) | Self::SessionKey(_) => {
+                Feature::Authorization.level()
+            }
         }
     }
 
@@ -60,7 +73,9 @@ impl IdentityName {
             Self::Account(account)
             | Self::User(account, _)
             | Self::Role(account, _)
-            | Self::Policy(account, _) => Some(*account),
+            | Self::Policy(account, _)
+            | Self::Group(account, _)
+            | Self::InstanceProfile(account, _) => Some(*account),
             Self::SessionKey(_) | Self::AccessKey(_) => None,
         }
     }
@@ -74,7 +89,13 @@ impl fmt::Display for IdentityName {
             Self::Role(account, name) => write!(f, "role {name} of account {account}"),
             Self::SessionKey(version) => write!(f, "session key {version}"),
             Self::Policy(account, name) => write!(f, "policy {name} of account {account}"),
-            Self::AccessKey(id) if id.starts_with("AIDA") => write!(f, "unique ID {id}"),
+            Self::Group(account, name) => write!(f, "group {name} of account {account}"),
+            Self::InstanceProfile(account, name) => {
+                write!(f, "instance profile {name} of account {account}")
+            }
+            Self::AccessKey(id) if id.starts_with("AIDA") || id.starts_with("AGPA") => {
+                write!(f, "unique ID {id}")
+            }
             Self::AccessKey(id) => write!(f, "access key {id}"),
         }
     }
@@ -94,6 +115,10 @@ pub enum Identity {
     SessionKey(SessionKey),
     /// A customer managed policy.
     Policy(ManagedPolicy),
+    /// A group of users.
+    Group(Group),
+    /// An instance profile.
+    InstanceProfile(InstanceProfile),
 }
 
 /// The encoding of an [`Identity`] in logs and snapshots. Variants must never change their meaning or position.
@@ -110,6 +135,14 @@ enum StoredIdentity<'i> {
     IamUser(Cow<'i, User>, Cow<'i, IamSettings>),
     IamRole(Cow<'i, Role>, Cow<'i, IamSettings>),
     Policy(Cow<'i, ManagedPolicy>),
+    /// A user and the unique IDs of its groups. This and the following variants require feature level 15.
+    GroupMember(
+        Cow<'i, User>,
+        Cow<'i, IamSettings>,
+        Cow<'i, BTreeSet<String>>,
+    ),
+    Group(Cow<'i, Group>),
+    InstanceProfile(Cow<'i, InstanceProfile>),
 }
 
 impl Serialize for Identity {
@@ -120,8 +153,17 @@ impl Serialize for Identity {
                 Some(path) => StoredIdentity::MemberAccount(Cow::Borrowed(account), path.into()),
             },
             Self::User(user) if user.iam.is_empty() => StoredIdentity::User(Cow::Borrowed(user)),
-            Self::User(user) => {
+            Self::User(user) if user.iam.groups.is_empty() => {
                 StoredIdentity::IamUser(Cow::Borrowed(user), Cow::Borrowed(&user.iam))
+            }
+            Self::User(user) => StoredIdentity::GroupMember(
+                Cow::Borrowed(user),
+                Cow::Borrowed(&user.iam),
+                Cow::Borrowed(&user.iam.groups),
+            ),
+            Self::Group(group) => StoredIdentity::Group(Cow::Borrowed(group)),
+            Self::InstanceProfile(profile) => {
+                StoredIdentity::InstanceProfile(Cow::Borrowed(profile))
             }
             Self::Role(role) if role.iam.is_empty() => StoredIdentity::Role(Cow::Borrowed(role)),
             Self::Role(role) => {
@@ -154,6 +196,15 @@ impl From<StoredIdentity<'_>> for Identity {
                 ..role.into_owned()
             }),
             StoredIdentity::Policy(policy) => Self::Policy(policy.into_owned()),
+            StoredIdentity::GroupMember(user, iam, groups) => Self::User(User {
+                iam: IamSettings {
+                    groups: groups.into_owned(),
+                    ..iam.into_owned()
+                },
+                ..user.into_owned()
+            }),
+            StoredIdentity::Group(group) => Self::Group(group.into_owned()),
+            StoredIdentity::InstanceProfile(profile) => Self::InstanceProfile(profile.into_owned()),
         }
     }
 }
@@ -171,16 +222,22 @@ impl Identity {
                 Feature::IamApi.level()
             }
             Self::Policy(_) => Feature::IamApi.level(),
+            Self::Group(_) | Self::InstanceProfile(_) => Feature::Groups.level(),
+            Self::User(user) if !user.iam.groups.is_empty() => Feature::Groups.level(),
             _ if self.iam_settings().is_some_and(|iam| !iam.is_empty()) => Feature::IamApi.level(),
             _ => Feature::Authorization.level(),
         }
     }
 
-    /// Returns the IAM settings of a user or a role.
+    /// Returns the IAM settings of a user, role or group.
     pub fn iam_settings(&self) -> Option<&IamSettings> {
         match self {
-            Self::User(User { iam, .. }) | Self::Role(Role { iam, .. }) => Some(iam),
-            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) => None,
+            Self::User(User { iam, .. })
+            | Self::Role(Role { iam, .. })
+            | Self::Group(Group { iam, .. }) => Some(iam),
+            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => {
+                None
+            }
         }
     }
 
@@ -192,6 +249,10 @@ impl Identity {
             Self::Role(role) => IdentityName::Role(role.account, role.name.clone()),
             Self::SessionKey(key) => IdentityName::SessionKey(key.version),
             Self::Policy(policy) => IdentityName::Policy(policy.account, policy.name.clone()),
+            Self::Group(group) => IdentityName::Group(group.account, group.name.clone()),
+            Self::InstanceProfile(profile) => {
+                IdentityName::InstanceProfile(profile.account, profile.name.clone())
+            }
         }
     }
 
@@ -200,17 +261,24 @@ impl Identity {
         match self {
             Self::Account(account) => &account.access_keys,
             Self::User(user) => &user.access_keys,
-            Self::Role(_) | Self::SessionKey(_) | Self::Policy(_) => &[],
+            Self::Role(_)
+            | Self::SessionKey(_)
+            | Self::Policy(_)
+            | Self::Group(_)
+            | Self::InstanceProfile(_) => &[],
         }
     }
 
-    /// Returns the ID that distinguishes a user or a role from a later one with the same name. Other identities have
-    /// none.
+    /// Returns the ID that distinguishes a user, role or group from a later one with the same name, and by which
+    /// other records refer to it.
     pub fn unique_id(&self) -> Option<&str> {
         match self {
             Self::User(user) => Some(&user.id),
             Self::Role(role) => Some(&role.id),
-            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) => None,
+            Self::Group(group) => Some(&group.id),
+            Self::Account(_) | Self::SessionKey(_) | Self::Policy(_) | Self::InstanceProfile(_) => {
+                None
+            }
         }
     }
 
@@ -230,7 +298,9 @@ impl Identity {
                 .iter_mut()
                 .map(|key| (access_key_secret_name(*account, &key.id), &mut key.secret))
                 .collect(),
-            Self::Role(_) | Self::Policy(_) => Vec::new(),
+            Self::Role(_) | Self::Policy(_) | Self::Group(_) | Self::InstanceProfile(_) => {
+                Vec::new()
+            }
             Self::SessionKey(key) => {
                 vec![(session_key_secret_name(key.version), &mut key.secret)]
             }

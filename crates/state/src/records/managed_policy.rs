@@ -53,7 +53,7 @@ pub struct PolicyVersion {
     pub created: UnixMillis,
 }
 
-/// The settings of a user or role that an identity file cannot express.
+/// The settings of a user, role or group that an identity file cannot express.
 ///
 /// Stored: the order and types of the fields are the format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +64,9 @@ pub struct IamSettings {
     pub boundary_arn: Option<String>,
     /// A role's description.
     pub description: Option<String>,
+    /// The unique IDs of a user's groups. `StoredIdentity` encodes this field.
+    #[serde(skip)]
+    pub groups: BTreeSet<String>,
 }
 
 impl IamSettings {

@@ -7,6 +7,7 @@ pub(crate) mod family;
 pub(crate) mod family_merge;
 pub(crate) mod feature_level;
 pub(crate) mod grant;
+pub(crate) mod group;
 pub(crate) mod identity;
 pub(crate) mod import;
 pub(crate) mod key;

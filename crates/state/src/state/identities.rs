@@ -25,7 +25,7 @@ type OwnerIndex = Map<String, Map<IdentityName, ()>>;
 pub(crate) struct Identities {
     /// The identities, by lowercase name.
     all: Map<IdentityName, SharedIdentity>,
-    /// The number of users, of roles and of managed policies in each account, by [`count_group`].
+    /// The number of identities of each kind in each account, by [`count_group`].
     counts: Map<IdentityName, usize>,
     /// An ID that moves to another identity can briefly have two owners in a Region that has received only one of the
     /// two updates.
@@ -140,12 +140,12 @@ impl Identities {
         self.newest_of(self.by_access_key.get(id)?)
     }
 
-    /// Returns the user or role that has a unique ID.
+    /// Returns the user, role or group that has a unique ID.
     fn by_unique_id(&self, id: &str) -> Option<&SharedIdentity> {
         self.newest_of(self.by_unique_id.get(id)?)
     }
 
-    /// Returns the versions of a user that are older than the tombstone of its unique ID.
+    /// Returns the versions of a user or group that are older than the tombstone of its unique ID.
     pub(crate) fn voided(&self, id: &str) -> Vec<SharedIdentity> {
         let tombstone = self.deleted.get(&IdentityName::AccessKey(id.to_owned()));
         let names = self.by_unique_id.get(id).into_iter().flat_map(Map::keys);
@@ -162,13 +162,17 @@ impl Identities {
     }
 }
 
-/// Returns the entry of `counts` that an identity belongs to. All users of an account share one, and so do all its
-/// roles and all its policies.
+/// Returns the entry of `counts` that an identity belongs to. All users of an account share one, and so does each other
+/// kind of identity that belongs to an account.
 fn count_group(name: &IdentityName) -> IdentityName {
     match name {
         IdentityName::User(account, _) => IdentityName::User(*account, String::new()),
         IdentityName::Role(account, _) => IdentityName::Role(*account, String::new()),
         IdentityName::Policy(account, _) => IdentityName::Policy(*account, String::new()),
+        IdentityName::Group(account, _) => IdentityName::Group(*account, String::new()),
+        IdentityName::InstanceProfile(account, _) => {
+            IdentityName::InstanceProfile(*account, String::new())
+        }
         // This count is unused. Accounts and session keys are few, so they are counted directly when needed.
         IdentityName::Account(_) | IdentityName::SessionKey(_) | IdentityName::AccessKey(_) => {
             IdentityName::SessionKey(0)
@@ -247,7 +251,7 @@ impl State {
         self.identity(&name).is_some()
     }
 
-    /// Returns a user or a role by its unique ID.
+    /// Returns a user, role or group by its unique ID.
     pub fn identity_with_id(&self, unique_id: &str) -> Option<&Identity> {
         let record = self.identity_table().by_unique_id(unique_id)?;
         Some(&record.identity)
@@ -268,7 +272,11 @@ impl State {
         let owner = match &record.identity {
             Identity::Account(account) => AccessKeyOwner::Root(account),
             Identity::User(user) => AccessKeyOwner::User(user),
-            Identity::Role(_) | Identity::SessionKey(_) | Identity::Policy(_) => return None,
+            Identity::Role(_)
+            | Identity::SessionKey(_)
+            | Identity::Policy(_)
+            | Identity::Group(_)
+            | Identity::InstanceProfile(_) => return None,
         };
         Some((key, owner, record.revision))
     }
@@ -327,7 +335,7 @@ impl State {
         })
     }
 
-    /// Returns the users, roles or managed policies of the kind and account of `first`, by name, from `first` on.
+    /// Returns the identities of the kind and account of `first`, by name, from `first` on.
     pub fn identities_like(&self, first: IdentityName) -> impl Iterator<Item = &Identity> {
         let group = count_group(&first);
         let range = self.identity_table().all.range(first..);
@@ -336,7 +344,7 @@ impl State {
         })
     }
 
-    /// Returns the number of users, roles or managed policies that have the kind and account of `name`.
+    /// Returns the number of identities that have the kind and account of `name`.
     pub(crate) fn count_of_same_kind(&self, name: &IdentityName) -> usize {
         let counts = &self.identity_table().counts;
         counts.get(&count_group(name)).copied().unwrap_or(0)

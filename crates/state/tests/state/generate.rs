@@ -524,7 +524,10 @@ fn put_identity(a: u8, b: u8) -> Command {
             boundary,
             session_seconds_max: 3600 * u32::from(b % 14),
         }),
-        IdentityName::Policy(..) | IdentityName::AccessKey(_) => {
+        IdentityName::Policy(..)
+        | IdentityName::Group(..)
+        | IdentityName::InstanceProfile(..)
+        | IdentityName::AccessKey(_) => {
             unreachable!("only the IAM API uses these names")
         }
         IdentityName::SessionKey(version) => Identity::SessionKey(SessionKey {

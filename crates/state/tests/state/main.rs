@@ -1,5 +1,6 @@
 //! Integration tests of the `state` crate, which check its guarantees through its public API.
 
+mod feature_level_fifteen;
 mod feature_level_nine;
 mod generate;
 mod golden_log;

@@ -10,9 +10,9 @@ use keyrum_authz::{
 };
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Identity, IdentityName,
-    ManagedPolicy, NoConditions, PolicyVersion, Role, State, StoredPolicy, User, command,
-    permit_account,
+    AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Group, IamSettings, Identity,
+    IdentityName, InstanceProfile, ManagedPolicy, NoConditions, PolicyVersion, Role, State,
+    StoredPolicy, User, command, permit_account,
 };
 use keyrum_types::UnixMillis;
 use proptest::prelude::*;
@@ -29,8 +29,10 @@ const ACCESS_KEYS: [&str; 4] = [
     "AKIABOB0000000000001",
     "AKIABOB0000000000002",
 ];
-/// An inline policy allows the first action, and a managed policy the second.
-const ACTIONS: [&str; 2] = ["ListKeys", "CreateKey"];
+const GROUP_NAMES: [&str; 3] = ["readers", "staff", "team"];
+/// An inline policy allows the first action, a managed policy the second, and the users' group the third.
+const ACTIONS: [&str; 3] = ["ListKeys", "CreateKey", "ListAliases"];
+const GROUP_ID: &str = "AGPAREADERS000000000";
 const MANAGED: &str = "arn:aws:iam::000000000001:policy/shared";
 const DENY_ALL: &str = "arn:aws:iam::aws:policy/AWSDenyAll";
 
@@ -38,7 +40,7 @@ fn allow(action: &str) -> StoredPolicy {
     format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#).into()
 }
 
-fn write(home: &mut TestRegion, delete: Option<IdentityName>, put: Option<Identity>) -> bool {
+pub(crate) fn write(home: &mut TestRegion, delete: Option<IdentityName>, put: Option<Identity>) -> bool {
     let based_on = Vec::new();
     home.apply(Command::ChangeIdentities(command::ChangeIdentities {
         based_on,
@@ -47,7 +49,20 @@ fn write(home: &mut TestRegion, delete: Option<IdentityName>, put: Option<Identi
     }))
 }
 
-/// Returns the home Region and two others, all with two users, a role and a managed policy.
+pub(crate) fn empty_group(name: &str, id: &str) -> Group {
+    Group {
+        account: account(1),
+        path: "/".to_owned(),
+        name: name.to_owned(),
+        id: id.to_owned(),
+        created: UnixMillis(0),
+        policies: BTreeMap::new(),
+        iam: IamSettings::default(),
+    }
+}
+
+/// Returns the home Region and two others, all with two users, their group, a role, its instance profile and a
+/// managed policy.
 fn permissive_cluster() -> [TestRegion; 3] {
     let (mut home, mut others) = cluster(FEATURE_LEVEL_SUPPORTED);
     let (document, created) = (allow("kms:CreateKey"), UnixMillis(0));
@@ -64,6 +79,11 @@ fn permissive_cluster() -> [TestRegion; 3] {
         last_version: 1,
     };
     assert!(write(&mut home, None, Some(Identity::Policy(managed))));
+    let mut readers = empty_group(GROUP_NAMES[0], GROUP_ID);
+    readers
+        .policies
+        .insert("aliases".to_owned(), allow("kms:ListAliases"));
+    assert!(write(&mut home, None, Some(Identity::Group(readers))));
     for (words, keys) in [
         (["user", "1:ada"], &ACCESS_KEYS[..2]),
         (["user", "1:bob"], &ACCESS_KEYS[2..]),
@@ -77,8 +97,28 @@ fn permissive_cluster() -> [TestRegion; 3] {
             policies.insert("list".to_owned(), allow("kms:ListKeys"));
             iam.attached.insert(MANAGED.to_owned());
         }
+        if let Identity::User(user) = &mut identity {
+            user.iam.groups.insert(GROUP_ID.to_owned());
+        }
         assert!(write(&mut home, None, Some(identity)));
     }
+    let profile = InstanceProfile {
+        account: account(1),
+        path: "/".to_owned(),
+        name: "ops".to_owned(),
+        id: "AIPAOPS0000000000000".to_owned(),
+        created,
+        tags: BTreeMap::new(),
+        role_id: home
+            .state
+            .role(account(1), "ops")
+            .map(|role| role.id.clone()),
+    };
+    assert!(write(
+        &mut home,
+        None,
+        Some(Identity::InstanceProfile(profile))
+    ));
     others
         .iter_mut()
         .for_each(|other| deliver_all(&mut home, other));
@@ -129,11 +169,20 @@ fn allowed(state: &State) -> BTreeSet<String> {
     allowed
 }
 
-/// Returns whether a request is denied only because its user has lost one name, and the other has not arrived yet.
+/// Returns whether a request is denied only because its user or the user's group has lost one name, and the other has not
+/// arrived yet.
 fn is_being_renamed(state: &State, request: &str) -> bool {
-    ACCESS_KEYS.iter().any(|id| {
-        let tombstone = state.deletion_revision(&IdentityName::AccessKey((*id).to_owned()));
-        request.starts_with(id) && state.access_key(id).is_none() && tombstone.is_none()
+    let mut ids = ACCESS_KEYS.iter().filter(|id| request.starts_with(*id));
+    ids.any(|id| match state.access_key(id) {
+        Some((_, AccessKeyOwner::User(user), _)) => user
+            .iam
+            .groups
+            .iter()
+            .any(|id| state.group_with_id(id).is_none()),
+        Some(_) => false,
+        None => state
+            .deletion_revision(&IdentityName::AccessKey((*id).to_owned()))
+            .is_none(),
     })
 }
 
@@ -175,6 +224,11 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
             write(home, Some(target.name()), None);
             return;
         }
+        (_, Identity::Group(group)) => {
+            return change_group(home, group.clone(), kind, pick, unique);
+        }
+        (16, Identity::User(user)) => user.iam.groups.clear(),
+        (16, Identity::InstanceProfile(profile)) => profile.role_id = None,
         (1..=3, _) if is_free => {
             let option = |name: &str| (name == "id").then(|| format!("AIDA{unique}"));
             identity = parse_identity(&["user", &format!("1:{user_name}")], &option, Vec::new());
@@ -217,6 +271,7 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
             _,
             Identity::User(User { tags, .. })
             | Identity::Role(Role { tags, .. })
+            | Identity::InstanceProfile(InstanceProfile { tags, .. })
             | Identity::Policy(ManagedPolicy { tags, .. }),
         ) => {
             tags.insert("changed".to_owned(), unique.to_owned());
@@ -226,6 +281,27 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
         }
     }
     write(home, delete, Some(identity));
+}
+
+fn change_group(home: &mut TestRegion, mut group: Group, kind: u8, pick: usize, unique: &str) {
+    let name = GROUP_NAMES[pick / 7 % GROUP_NAMES.len()];
+    let is_free = home
+        .state
+        .identity(&IdentityName::Group(account(1), name.to_owned()))
+        .is_none();
+    let mut delete = None;
+    match kind {
+        1..=3 if is_free => group = empty_group(name, &format!("AGPA{unique}")),
+        4..=9 if is_free => {
+            delete = Some(IdentityName::Group(
+                account(1),
+                std::mem::replace(&mut group.name, name.to_owned()),
+            ))
+        }
+        10..=12 => group.policies.clear(),
+        _ => group.path = format!("/{unique}/"),
+    }
+    write(home, delete, Some(Identity::Group(group)));
 }
 
 /// Does what `cluster reconcile` does for the home and one other Region, but delivers nothing.
@@ -260,7 +336,7 @@ proptest! {
         let mut never_denied = allowed(&home.state);
         let mut revoked = BTreeSet::new();
         let all = never_denied.clone();
-        prop_assert_eq!(all.len(), 15);
+        prop_assert_eq!(all.len(), 19);
         let is_reconciled = |home: &TestRegion, other: &TestRegion| {
             !home.state.identity_versions().unreconciled.contains(&region(other))
         };

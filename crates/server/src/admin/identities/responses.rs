@@ -71,6 +71,9 @@ pub struct ListedUser {
     pub principal: ListedPrincipal,
     /// The user's access keys.
     pub access_keys: Vec<ListedAccessKey>,
+    /// The names of the user's groups.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<String>,
 }
 
 /// An IAM role.
@@ -123,6 +126,10 @@ impl IdentityList {
                     attached_policies: user.iam.attached.clone(),
                 },
                 access_keys: list_access_keys(&user.access_keys),
+                groups: state
+                    .groups_of(&user.iam)
+                    .map(|group| group.name.clone())
+                    .collect(),
             });
             let roles = state.roles(id).map(|role| ListedRole {
                 principal: ListedPrincipal {

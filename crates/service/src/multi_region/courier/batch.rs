@@ -84,6 +84,8 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
     };
     let policies_and_tags = match identity {
         Identity::Account(_) | Identity::SessionKey(_) => 0,
+        Identity::Group(group) => policies_bytes(&group.policies),
+        Identity::InstanceProfile(profile) => tags_bytes(&profile.tags),
         Identity::Policy(policy) => {
             let versions = policy
                 .versions

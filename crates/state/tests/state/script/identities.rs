@@ -127,7 +127,10 @@ pub(crate) fn parse_identity(
             boundary,
             session_seconds_max: option("seconds").map_or(3600, |text| text.parse().unwrap()),
         }),
-        IdentityName::Policy(..) | IdentityName::AccessKey(_) => {
+        IdentityName::Policy(..)
+        | IdentityName::Group(..)
+        | IdentityName::InstanceProfile(..)
+        | IdentityName::AccessKey(_) => {
             unreachable!("only the IAM API uses these names")
         }
         IdentityName::SessionKey(version) => Identity::SessionKey(SessionKey {
@@ -198,6 +201,8 @@ pub(crate) fn identity_text(identity: &Identity) -> String {
             text += &format!(" sessions={}s", role.session_seconds_max);
         }
         Identity::Policy(policy) => text += &format!(" created={}", policy.created),
+        Identity::Group(group) => text += &format!(" created={}", group.created),
+        Identity::InstanceProfile(profile) => text += &format!(" created={}", profile.created),
         Identity::SessionKey(key) => text += &format!(" created={}", key.created),
     }
     text + &keys_text(identity.access_keys())

@@ -1,0 +1,127 @@
+//! The operations that a fault can affect, and the errors that AWS can return for each.
+//!
+//! Sources: the service model of KMS; "Common Errors" and each action's errors in the API references of KMS, STS and IAM.
+
+use std::sync::LazyLock;
+
+use keyrum_server::iam;
+use keyrum_server::protocol::model::Model;
+
+/// An error's name and its HTTP status.
+type ErrorKind = (&'static str, u16);
+
+/// The errors that every KMS operation can return although the service model does not list them.
+const KMS_ERRORS: [ErrorKind; 8] = [
+    ("AccessDeniedException", 400),
+    ("ExpiredTokenException", 400),
+    ("InternalFailure", 500),
+    ("InvalidSignatureException", 400),
+    ("ServiceUnavailable", 503),
+    ("ThrottlingException", 400),
+    ("UnrecognizedClientException", 400),
+    ("ValidationException", 400),
+];
+
+/// The errors that every operation of STS and IAM can return.
+const QUERY_ERRORS: [ErrorKind; 7] = [
+    ("AccessDenied", 403),
+    ("ExpiredToken", 403),
+    ("InvalidClientTokenId", 403),
+    ("ServiceUnavailable", 503),
+    ("SignatureDoesNotMatch", 403),
+    ("Throttling", 400),
+    ("ValidationError", 400),
+];
+
+const REGION_DISABLED: ErrorKind = ("RegionDisabledException", 403);
+
+/// The operations of STS, each with its own errors.
+const STS_OPERATIONS: [(&str, &[ErrorKind]); 4] = [
+    ("AssumeRole", &[REGION_DISABLED]),
+    (
+        "AssumeRoleWithWebIdentity",
+        &[
+            REGION_DISABLED,
+            ("IDPCommunicationError", 400),
+            ("IDPRejectedClaim", 403),
+            ("InvalidIdentityToken", 400),
+        ],
+    ),
+    ("GetCallerIdentity", &[]),
+    ("GetSessionToken", &[REGION_DISABLED]),
+];
+
+/// The errors of IAM writes that do not depend on the operation's entities.
+const IAM_WRITE_ERRORS: [ErrorKind; 2] = [("ConcurrentModification", 409), ("LimitExceeded", 409)];
+
+/// An operation of KMS, STS or IAM. No two of them have the same name.
+#[derive(Debug)]
+pub struct ApiOperation {
+    /// The service: `kms`, `sts` or `iam`.
+    pub service: &'static str,
+    /// The operation's name.
+    pub name: &'static str,
+    /// The errors that it can return.
+    pub(super) errors: Vec<ErrorKind>,
+}
+
+impl ApiOperation {
+    /// Returns all operations, those of KMS first.
+    pub(super) fn all() -> &'static [Self] {
+        static ALL: LazyLock<Vec<ApiOperation>> = LazyLock::new(|| {
+            let kms = Model::get().operations().iter().map(|operation| {
+                let own = operation
+                    .errors
+                    .iter()
+                    .map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
+                ApiOperation {
+                    service: "kms",
+                    name: operation.name,
+                    errors: KMS_ERRORS.into_iter().chain(own).collect(),
+                }
+            });
+            let sts = STS_OPERATIONS.into_iter().map(|(name, own)| ApiOperation {
+                service: "sts",
+                name,
+                errors: [&QUERY_ERRORS, &[("InternalFailure", 500)][..], own].concat(),
+            });
+            let iam = iam::operation_names().map(|name| {
+                let is_read = name.starts_with("Get") || name.starts_with("List");
+                let own = if is_read { &[][..] } else { &IAM_WRITE_ERRORS };
+                let errors = [
+                    &QUERY_ERRORS,
+                    &[("ServiceFailure", 500), ("NoSuchEntity", 404)][..],
+                    own,
+                ]
+                .concat();
+                ApiOperation {
+                    service: "iam",
+                    name,
+                    errors,
+                }
+            });
+            kms.chain(sts).chain(iam).collect()
+        });
+        &ALL
+    }
+
+    /// Returns the operation of this name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        Self::all().iter().find(|operation| operation.name == name)
+    }
+
+    /// Returns an error's name and status, or `None` if the operation never returns it.
+    pub(super) fn error(&self, name: &str) -> Option<ErrorKind> {
+        self.errors
+            .iter()
+            .copied()
+            .find(|(known, _)| *known == name)
+    }
+
+    /// Returns whether the operation has this name, or is one of `*`, `kms:*`, `sts:*` or `iam:*`.
+    pub(super) fn is_selected_by(&self, selector: &str) -> bool {
+        selector == self.name
+            || selector == "*"
+            || selector.strip_suffix(":*") == Some(self.service)
+    }
+}

@@ -1,0 +1,451 @@
+//! Decides whether a role's trust policy admits a caller, an AWS service or the holder of a web identity token.
+//!
+//! Trust policies are evaluated by the same engine as key policies, with the role as the resource.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use keyrum_authz::{
+    AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy,
+    NamedPrincipal, PolicyKind, PrincipalKind, Requester, ResourceSide, decide, names_provider,
+};
+use keyrum_state::{
+    Caller, Feature, Identity, Role, SOURCE_ACCOUNT, State, global_condition_values,
+};
+use keyrum_types::{AccountId, UnixMillis};
+
+use super::{
+    AssumeRoleInput, HOUR_SECONDS, ROLE_SECONDS_MAX, RoleRequest, StsError, access_denied,
+    role_chaining_limit_error,
+};
+
+/// Who asks for a session of a role.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Applicant {
+    /// The request's caller, as in AssumeRole.
+    #[default]
+    Caller,
+    /// The holder of a web identity token: its unverified claims, or the error for a role that has a trust policy.
+    WebIdentity(Result<WebIdentityClaims, StsError>),
+    /// Any AWS service that the trust policy names, or else the role's own account. The request may name the role in
+    /// short form. This holds the ARN of the resource for which the service acts, if any.
+    TrustedService(Option<String>),
+}
+
+impl Applicant {
+    pub(super) fn is_web_identity(&self) -> bool {
+        matches!(self, Self::WebIdentity(_))
+    }
+
+    /// Returns the action that the trust policy must allow.
+    pub(super) fn action(&self) -> &'static str {
+        match self {
+            Self::Caller | Self::TrustedService(_) => "AssumeRole",
+            Self::WebIdentity(_) => "AssumeRoleWithWebIdentity",
+        }
+    }
+}
+
+/// The claims of a web identity token that STS evaluates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WebIdentityClaims {
+    /// The issuer's URL without `https://`.
+    pub provider: String,
+    /// The values of the condition keys `PROVIDER:NAME`, by name.
+    pub values: BTreeMap<&'static str, Vec<String>>,
+    /// When the token becomes valid, in seconds since 1970.
+    pub not_before: u64,
+    /// When the token expires, in seconds since 1970.
+    pub expires: u64,
+}
+
+/// Completes the request of an [`Applicant::TrustedService`] with the role's ARN and the default duration.
+///
+/// The role is given as an ARN, `ACCOUNT:role/NAME` or `NAME`. A name alone means the role in the caller's account, or
+/// else in the only account that has one.
+pub(super) fn complete_request(
+    state: &State,
+    caller: &Caller,
+    input: &mut AssumeRoleInput,
+) -> Result<(), StsError> {
+    let text = input.role_arn.as_deref().unwrap_or_default();
+    let (account, name) = match text.rsplit_once(":role/") {
+        Some((account, path)) => (
+            account.rsplit(':').next(),
+            path.rsplit('/').next().unwrap_or(path),
+        ),
+        None => (None, text),
+    };
+    let roles = state
+        .identities()
+        .filter_map(|record| match &record.identity {
+            Identity::Role(role) => Some(role),
+            _ => None,
+        });
+    let (mut found, others): (Vec<_>, Vec<_>) = roles.partition(|role| {
+        role.name == name && account.is_none_or(|id| id.parse() == Ok(role.account))
+    });
+    if found.iter().any(|role| role.account == caller.account) {
+        found.retain(|role| role.account == caller.account);
+    }
+    let partition = state.region().partition();
+    let list = |roles: &[&Role]| {
+        Vec::from_iter(roles.iter().take(5).map(|role| role.arn(partition))).join(", ")
+    };
+    let role = match found[..] {
+        [role] => role,
+        [] => {
+            let name = name.to_ascii_lowercase();
+            let similar = others
+                .iter()
+                .filter(|role| role.name.to_ascii_lowercase().contains(&name));
+            let hint = match list(&Vec::from_iter(similar.copied())) {
+                similar if similar.is_empty() => {
+                    "Create it first, or run `keyrum identity list` to see the roles.".to_owned()
+                }
+                similar => format!("Did you mean {similar}?"),
+            };
+            return Err(StsError::Validation(format!(
+                "The role {:.200} does not exist. {hint}",
+                text.escape_debug().to_string()
+            )));
+        }
+        _ => {
+            return Err(StsError::Validation(format!(
+                "Several accounts have a role {name}. Use its ARN: {}.",
+                list(&found)
+            )));
+        }
+    };
+    // The role's maximum does not limit the sessions of AWS services. Source: IAM API Reference, `MaxSessionDuration`.
+    let seconds = if trusted_services(role).is_empty() {
+        role.session_seconds_max
+    } else {
+        ROLE_SECONDS_MAX
+    };
+    input.duration_seconds.get_or_insert(seconds.into());
+    input.role_arn = Some(role.arn(partition));
+    Ok(())
+}
+
+fn named_principals(role: &Role) -> impl Iterator<Item = &NamedPrincipal> {
+    role.trust
+        .parsed(PolicyKind::Trust)
+        .into_iter()
+        .flat_map(|policy| policy.named_principals())
+}
+
+fn trusted_services(role: &Role) -> Vec<&str> {
+    let services = named_principals(role).filter_map(|principal| match principal {
+        NamedPrincipal::Service(name) => Some(name.as_str()),
+        _ => None,
+    });
+    services.collect()
+}
+
+/// Checks that the policies allow the request's applicant to assume the role for the requested time.
+pub(super) fn authorize(
+    request: &RoleRequest<'_>,
+    state: &State,
+    caller: &Caller,
+    role: &Role,
+    now: UnixMillis,
+) -> Result<(), StsError> {
+    let check = TrustCheck {
+        request,
+        state,
+        role,
+    };
+    let kind = match &request.input.applicant {
+        Applicant::Caller => check.admit_caller(caller)?,
+        Applicant::WebIdentity(claims) => {
+            check.admit_web_identity(caller, claims.as_ref().map_err(Clone::clone)?, now)?
+        }
+        Applicant::TrustedService(source_arn) => {
+            check.admit_trusted_service(caller, source_arn.as_deref())?
+        }
+    };
+    // Check the duration only after authorization, so that an unauthorized caller does not learn the role's maximum.
+    if request.seconds > role.session_seconds_max && kind != PrincipalKind::Service {
+        return Err(StsError::Validation(
+            "The requested DurationSeconds exceeds the MaxSessionDuration set for this role."
+                .to_owned(),
+        ));
+    }
+    if kind == PrincipalKind::AssumedRole && request.seconds > HOUR_SECONDS {
+        return Err(role_chaining_limit_error());
+    }
+    Ok(())
+}
+
+struct TrustCheck<'r> {
+    request: &'r RoleRequest<'r>,
+    state: &'r State,
+    role: &'r Role,
+}
+
+impl TrustCheck<'_> {
+    fn admit_caller(&self, caller: &Caller) -> Result<PrincipalKind, StsError> {
+        // An undeclared caller only poses as a root user, and may assume a role that IAM created in an undeclared account.
+        if caller.is_root()
+            && (caller.is_declared() || self.state.account_is_declared(self.role.account))
+        {
+            return Err(StsError::AccessDenied(
+                "Roles may not be assumed by root accounts.".to_owned(),
+            ));
+        }
+        self.admit_resolved(caller)
+    }
+
+    fn admit_resolved(&self, caller: &Caller) -> Result<PrincipalKind, StsError> {
+        let denied = |action| access_denied(caller, action, self.request.role_arn);
+        let resolved = self
+            .state
+            .resolve_caller(caller)
+            .ok_or_else(|| denied("AssumeRole"))?;
+        let requester = resolved.requester();
+        let action = self.denied_action(caller, requester, &resolved.identity_policies());
+        action.map_or(Ok(requester.kind), |action| Err(denied(action)))
+    }
+
+    fn admit_trusted_service(
+        &self,
+        caller: &Caller,
+        source_arn: Option<&str>,
+    ) -> Result<PrincipalKind, StsError> {
+        let (role_arn, services) = (self.request.role_arn, trusted_services(self.role));
+        if services.is_empty() {
+            let root = Caller {
+                details: caller.details.clone(),
+                ..Caller::root(self.state.region(), self.role.account)
+            };
+            return self.admit_resolved(&root).map_err(|_| {
+                StsError::AccessDenied(format!(
+                    "The role {role_arn} trusts neither an AWS service nor its own account. Call AssumeRole or \
+                     AssumeRoleWithWebIdentity as a principal that its trust policy names."
+                ))
+            });
+        }
+        let source_account =
+            source_arn.and_then(|arn| arn.split(':').nth(4)?.parse::<AccountId>().ok());
+        let source_account = source_account.unwrap_or(self.role.account).to_string();
+        let is_admitted = |service: &&str| {
+            let mut service = self.outsider(caller, service);
+            service
+                .conditions
+                .insert(SOURCE_ACCOUNT.to_owned(), vec![source_account.clone()]);
+            service
+                .conditions
+                .extend(source_arn.map(|arn| ("aws:sourcearn".to_owned(), vec![arn.to_owned()])));
+            let requester = requester_of(&service, PrincipalKind::Service);
+            self.denied_action(&service, requester, &IdentitySide::default())
+                .is_none()
+        };
+        if services.iter().any(is_admitted) {
+            return Ok(PrincipalKind::Service);
+        }
+        Err(StsError::AccessDenied(format!(
+            "The trust policy of {role_arn} does not allow sts:AssumeRole to {} for the source ARN {}. If it has a \
+             condition on aws:SourceArn, pass the ARN of the function, task or instance as the source ARN.",
+            services.join(" or "),
+            source_arn.unwrap_or("(none)"),
+        )))
+    }
+
+    fn admit_web_identity(
+        &self,
+        caller: &Caller,
+        claims: &WebIdentityClaims,
+        now: UnixMillis,
+    ) -> Result<PrincipalKind, StsError> {
+        let (now, expires) = (now.0 / 1000, claims.expires);
+        if expires <= now {
+            return Err(StsError::ExpiredToken { now, expires });
+        }
+        if now < claims.not_before {
+            return Err(StsError::InvalidToken(
+                "The web identity token is not valid yet. Check its nbf claim.",
+            ));
+        }
+        let holder = self.outsider(caller, &claims.provider);
+        let requester = requester_of(&holder, PrincipalKind::WebIdentity);
+        let (role_arn, provider) = (self.request.role_arn, &claims.provider);
+        let is_named = |named: &NamedPrincipal| matches!(named, NamedPrincipal::Federated(name) if names_provider(name, &requester));
+        let why = if !named_principals(self.role).any(is_named) {
+            format!("does not name the provider {provider} of its own account")
+        } else if let Some(action) =
+            self.denied_action(&holder, requester, &IdentitySide::default())
+        {
+            let claim = |name| {
+                claims
+                    .values
+                    .get(name)
+                    .map_or_else(String::new, |values| values.join(", "))
+            };
+            format!(
+                "does not allow sts:{action} for the subject {} and the audience {}",
+                claim("sub"),
+                claim("aud")
+            )
+        } else {
+            return Ok(PrincipalKind::WebIdentity);
+        };
+        Err(StsError::AccessDenied(format!(
+            "Not authorized to perform sts:AssumeRoleWithWebIdentity, because the trust policy of {role_arn} {why}."
+        )))
+    }
+
+    /// Returns a caller that is not an IAM identity. It has the connection of `caller`, but none of its attributes.
+    fn outsider(&self, caller: &Caller, name: &str) -> Caller {
+        Caller {
+            arn: name.to_owned(),
+            details: caller.details.clone(),
+            ..Caller::root(self.state.region(), self.role.account)
+        }
+    }
+
+    /// Returns the first action that the request needs, but that the policies do not allow.
+    fn denied_action(
+        &self,
+        caller: &Caller,
+        requester: Requester<'_>,
+        policies: &IdentitySide<'_>,
+    ) -> Option<&'static str> {
+        let RoleRequest {
+            input,
+            role_arn,
+            session,
+            options,
+            ..
+        } = self.request;
+        let context = AssumeRoleContext::of(self.state, caller, self.role, input, session);
+        // Inherited tags and an inherited source identity need the same permissions as requested ones.
+        let needed = [
+            Some(input.applicant.action()),
+            (!options.tags.is_empty()).then_some("TagSession"),
+            options
+                .source_identity
+                .as_ref()
+                .map(|_| "SetSourceIdentity"),
+        ];
+        let mut needed = needed.into_iter().flatten();
+        needed
+            .find(|action| !is_allowed(requester, policies, self.role, role_arn, action, &context))
+    }
+}
+
+fn requester_of(outsider: &Caller, kind: PrincipalKind) -> Requester<'_> {
+    Requester {
+        kind,
+        account: outsider.account,
+        arn: &outsider.arn,
+        role_arn: None,
+        unique_id: &outsider.arn,
+    }
+}
+
+/// Returns whether the role's trust policy and the caller's own policies allow an action.
+fn is_allowed(
+    requester: Requester<'_>,
+    caller_policies: &IdentitySide<'_>,
+    role: &Role,
+    role_arn: &str,
+    action: &'static str,
+    context: &AssumeRoleContext<'_>,
+) -> bool {
+    let request = AuthorizationRequest {
+        requester,
+        service: "sts",
+        action,
+        resource: role_arn,
+        context,
+        // Corrections to policy evaluation apply only once all nodes of the Region support them.
+        revised_rules: context.state.has(Feature::CorrectedEvaluation),
+    };
+    // The role takes the place of a key, and its trust policy that of the key policy.
+    let resource = ResourceSide::Key {
+        owner: role.account,
+        policy: role
+            .trust
+            .parsed(PolicyKind::Trust)
+            .map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
+        grant: None,
+    };
+    decide(&request, caller_policies, &resource).is_ok()
+}
+
+/// The condition keys of a request to assume a role.
+struct AssumeRoleContext<'r> {
+    state: &'r State,
+    caller: &'r Caller,
+    owner: AccountId,
+    conditions: BTreeMap<String, ConditionValues<'static>>,
+}
+
+impl<'r> AssumeRoleContext<'r> {
+    fn of(
+        state: &'r State,
+        caller: &'r Caller,
+        role: &Role,
+        input: &AssumeRoleInput,
+        session_name: &str,
+    ) -> Self {
+        let one = |value: &str| ConditionValues::One(Cow::Owned(value.to_owned()));
+        let mut conditions =
+            BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
+        if let Some(id) = &input.external_id {
+            conditions.insert("sts:externalid".to_owned(), one(id));
+        }
+        if let Some(name) = &input.source_identity {
+            conditions.insert("sts:sourceidentity".to_owned(), one(name));
+        }
+        for (name, value) in &input.tags {
+            conditions.insert(
+                format!("aws:requesttag/{}", name.to_ascii_lowercase()),
+                one(value),
+            );
+        }
+        for (name, value) in &role.tags {
+            let name = name.to_ascii_lowercase();
+            conditions.insert(format!("aws:resourcetag/{name}"), one(value));
+            conditions.insert(format!("iam:resourcetag/{name}"), one(value));
+        }
+        let tag_keys = input.tags.iter().map(|(name, _)| name.clone()).collect();
+        for (key, names) in [
+            ("aws:tagkeys", tag_keys),
+            ("sts:transitivetagkeys", input.transitive_tag_keys.clone()),
+        ] {
+            if !Vec::is_empty(&names) {
+                let names = names.into_iter().map(Cow::Owned).collect();
+                conditions.insert(key.to_owned(), ConditionValues::Many(names));
+            }
+        }
+        if let Applicant::WebIdentity(Ok(claims)) = &input.applicant {
+            for (claim, values) in &claims.values {
+                let key = format!("{}:{claim}", claims.provider).to_ascii_lowercase();
+                let values = match &values[..] {
+                    [value] => one(value),
+                    values => {
+                        ConditionValues::Many(values.iter().cloned().map(Cow::Owned).collect())
+                    }
+                };
+                conditions.insert(key, values);
+            }
+        }
+        Self {
+            state,
+            caller,
+            owner: role.account,
+            conditions,
+        }
+    }
+}
+
+impl ConditionContext for AssumeRoleContext<'_> {
+    fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
+        if let Some(values) = self.conditions.get(key) {
+            return Some(values.clone());
+        }
+        global_condition_values(self.state, self.caller, self.owner, key)
+    }
+}
