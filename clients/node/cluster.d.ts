@@ -45,17 +45,32 @@ export class Cluster {
      */
     get environment(): Record<string, string>;
     /**
+     * Returns a session of a role, as the AWS service that the role trusts would get it.
+     * @param {string} role A name, `ACCOUNT:role/NAME` or an ARN.
+     * @param {string} [sourceArn] The function, task or instance that runs as the role, for a trust policy that tests it.
+     * @returns {Promise<Session>}
+     */
+    createSession(role: string, sourceArn?: string): Promise<Session>;
+    /**
+     * Returns `environment` with the credentials of a new session of a role. See `createSession`.
+     * @param {string} role
+     * @param {string} [sourceArn]
+     * @returns {Promise<Record<string, string>>}
+     */
+    environmentOf(role: string, sourceArn?: string): Promise<Record<string, string>>;
+    /**
      * Creates an AWS SDK client, as in `cluster.client(KMSClient, { region: 'eu-west-1' })`. The client is destroyed
      * when the cluster stops.
      * @template {{ destroy(): void }} C
      * @template {object} S
      * @param {new (settings: S) => C} Client
-     * @param {Partial<S>} [more] Additional client settings. `region` defaults to the cluster's first Region.
+     * @param {Partial<S> | Workload} [more] Additional client settings, and the workload to call as. `region` defaults to
+     *   the cluster's first Region.
      * @returns {C}
      */
     client<C extends {
         destroy(): void;
-    }, S extends object>(Client: new (settings: S) => C, more?: Partial<S>): C;
+    }, S extends object>(Client: new (settings: S) => C, more?: Partial<S> | Workload): C;
     /**
      * Runs a `keyrum` command against this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
      * @param {...string} args
@@ -344,6 +359,8 @@ export class Cluster {
     #private;
 }
 import type { Facts } from './index.js';
+import type { Session } from './index.js';
+import type { Workload } from './index.js';
 import type { FaultScope } from './index.js';
 import type { Calls } from './index.js';
 import type { OutageMode } from './index.js';

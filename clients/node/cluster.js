@@ -13,10 +13,11 @@ const { auditDirectory } = require('./flags.js');
 const { findProgram } = require('./program.js');
 const { report } = require('./report.js');
 const { createScope, runScope } = require('./scope.js');
-const { expireSessions } = require('./sdk.js');
+const { addHeaders, expireSessions } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
+/** @import { Session, Workload } from './index.js' */
 
 /** How many ended fault scopes a report shows. */
 const ENDED_FAULTS_SHOWN = 10;
@@ -163,25 +164,66 @@ class Cluster {
   }
 
   /**
+   * Returns a session of a role, as the AWS service that the role trusts would get it.
+   * @param {string} role A name, `ACCOUNT:role/NAME` or an ARN.
+   * @param {string} [sourceArn] The function, task or instance that runs as the role, for a trust policy that tests it.
+   * @returns {Promise<Session>}
+   */
+  async createSession(role, sourceArn) {
+    const flags = sourceArn === undefined ? [] : [`--source-arn=${sourceArn}`];
+    const { Credentials } = JSON.parse(await this.command('identity', 'create-session', '--json', ...flags, '--', role));
+    return {
+      accessKeyId: Credentials.AccessKeyId,
+      secretAccessKey: Credentials.SecretAccessKey,
+      sessionToken: Credentials.SessionToken,
+      expiration: new Date(Credentials.Expiration),
+    };
+  }
+
+  /**
+   * Returns `environment` with the credentials of a new session of a role. See `createSession`.
+   * @param {string} role
+   * @param {string} [sourceArn]
+   * @returns {Promise<Record<string, string>>}
+   */
+  async environmentOf(role, sourceArn) {
+    const session = await this.createSession(role, sourceArn);
+    return {
+      ...this.environment,
+      AWS_ACCESS_KEY_ID: session.accessKeyId,
+      AWS_SECRET_ACCESS_KEY: session.secretAccessKey,
+      AWS_SESSION_TOKEN: session.sessionToken,
+    };
+  }
+
+  /**
    * Creates an AWS SDK client, as in `cluster.client(KMSClient, { region: 'eu-west-1' })`. The client is destroyed
    * when the cluster stops.
    * @template {{ destroy(): void }} C
    * @template {object} S
    * @param {new (settings: S) => C} Client
-   * @param {Partial<S>} [more] Additional client settings. `region` defaults to the cluster's first Region.
+   * @param {Partial<S> | Workload} [more] Additional client settings, and the workload to call as. `region` defaults to
+   *   the cluster's first Region.
    * @returns {C}
    */
   client(Client, more) {
+    const { role, viaService, servicePrincipal, sourceArn, ...own } = /** @type {Workload} */ (more ?? {});
     const settings = {
       endpoint: this.endpoint,
       region: this.regions[0],
-      credentials: { accessKeyId: 'test', secretAccessKey: 'test' },
+      credentials:
+        role === undefined ? { accessKeyId: 'test', secretAccessKey: 'test' } : () => this.createSession(role),
       // The SDK rejects an endpoint URL if the environment or the profile turns either setting on.
       useFipsEndpoint: false,
       useDualstackEndpoint: false,
-      ...more,
+      ...own,
     };
     const client = new Client(/** @type {S} */ (/** @type {unknown} */ (settings)));
+    addHeaders(client, {
+      'x-keyrum-via-service': viaService,
+      'x-keyrum-service-principal': servicePrincipal,
+      'x-keyrum-source-arn': sourceArn,
+    });
     this.#clients.push(client);
     return client;
   }

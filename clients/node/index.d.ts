@@ -46,6 +46,36 @@ export type Options = {
     startLimit?: number | undefined;
 };
 /**
+ * Makes a client call as a deployed workload would.
+ */
+export type Workload = {
+    /**
+     * Call as a session of this role. See `Cluster.createSession`.
+     */
+    role?: string | undefined;
+    /**
+     * Call through this AWS service, such as `s3`.
+     */
+    viaService?: string | undefined;
+    /**
+     * Call as this AWS service, such as `sns.amazonaws.com`.
+     */
+    servicePrincipal?: string | undefined;
+    /**
+     * The resource for which that service makes the call.
+     */
+    sourceArn?: string | undefined;
+};
+/**
+ * The credentials of a role session, as the AWS SDK's `credentials` option takes them.
+ */
+export type Session = {
+    accessKeyId: string;
+    secretAccessKey: string;
+    sessionToken: string;
+    expiration: Date;
+};
+/**
  * Selects the requests that `Cluster.answer` affects. By default, all requests are affected.
  */
 export type Calls = {

@@ -31,6 +31,20 @@ const { findProgram } = require('./program.js');
  */
 
 /**
+ * Makes a client call as a deployed workload would.
+ * @typedef {object} Workload
+ * @property {string} [role] Call as a session of this role. See `Cluster.createSession`.
+ * @property {string} [viaService] Call through this AWS service, such as `s3`.
+ * @property {string} [servicePrincipal] Call as this AWS service, such as `sns.amazonaws.com`.
+ * @property {string} [sourceArn] The resource for which that service makes the call.
+ */
+
+/**
+ * The credentials of a role session, as the AWS SDK's `credentials` option takes them.
+ * @typedef {{ accessKeyId: string, secretAccessKey: string, sessionToken: string, expiration: Date }} Session
+ */
+
+/**
  * Selects the requests that `Cluster.answer` affects. By default, all requests are affected.
  * @typedef {object} Calls
  * @property {string[]} [operations] Affect only these operations, such as `['Decrypt']`.

@@ -3,6 +3,12 @@
  * `isExplicit` is true if the client has an `endpoint` option.
  */
 export type Redirect = (service: string, url: string | undefined, isExplicit: boolean) => string | undefined;
+/**
+ * Makes a client send those of the headers that have a value.
+ * @param {any} client
+ * @param {Record<string, string | undefined>} headers
+ */
+export function addHeaders(client: any, headers: Record<string, string | undefined>): void;
 /** Makes the clients that have assumed a role assume it again before their next request. */
 export function expireSessions(): void;
 /**

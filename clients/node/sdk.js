@@ -93,4 +93,18 @@ async function renewSession(config) {
   if (expiration && isFromSts) await config.credentials({ forceRefresh: true });
 }
 
-module.exports = { expireSessions, redirectClients };
+/**
+ * Makes a client send those of the headers that have a value.
+ * @param {any} client
+ * @param {Record<string, string | undefined>} headers
+ */
+function addHeaders(client, headers) {
+  const given = Object.entries(headers).filter(([, value]) => value !== undefined);
+  const middleware = (/** @type {any} */ next) => (/** @type {any} */ args) => {
+    Object.assign(args.request.headers, Object.fromEntries(given));
+    return next(args);
+  };
+  if (given.length > 0) client.middlewareStack.add(middleware, { step: 'build' });
+}
+
+module.exports = { addHeaders, expireSessions, redirectClients };

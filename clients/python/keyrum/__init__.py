@@ -7,13 +7,14 @@ with keyrum.Cluster(regions=["us-east-1", "eu-west-1"], nodes=3) as cluster:
 
 from ._program import KeyrumError, find_program
 from ._scope import FaultScope, Scope
-from ._types import ActiveFault, Call, Facts, Message, Node, Nodes, Snapshot, Step
+from ._types import ActiveFault, Call, Credentials, Facts, Message, Node, Nodes, Snapshot, Step
 from .cluster import Cluster
 
 __all__ = [
     "ActiveFault",
     "Call",
     "Cluster",
+    "Credentials",
     "Facts",
     "FaultScope",
     "KeyrumError",

@@ -74,3 +74,12 @@ class Step(TypedDict):
 
     delivered: Message | None
     waiting: int
+
+
+class Credentials(TypedDict):
+    """The credentials of a role session, as in the response of AssumeRole."""
+
+    AccessKeyId: str
+    SecretAccessKey: str
+    SessionToken: str
+    Expiration: str

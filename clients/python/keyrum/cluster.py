@@ -22,7 +22,7 @@ from ._faults import InjectedFaults
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
 from ._scope import FaultScope, Scope
-from ._types import ActiveFault, Call, Facts, Node, Nodes, Snapshot, Step
+from ._types import ActiveFault, Call, Credentials, Facts, Node, Nodes, Snapshot, Step
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -150,8 +150,44 @@ class Cluster:
             "KEYRUM_DATA": str(Path(node["data"]).parent.parent),
         }
 
-    def client(self, service: str = "kms", region_name: str | None = None, **more: Any) -> Any:
-        """Create a boto3 client for `kms`, `sts` or `iam`, by default in the first Region. `more` goes to boto3."""
+    def create_session(self, role: str, source_arn: str | None = None) -> Credentials:
+        """Return a session of a role, as the AWS service that the role trusts would get it.
+
+        role: a name, `ACCOUNT:role/NAME` or an ARN.
+        source_arn: the function, task or instance that runs as the role, for a trust policy that tests it.
+        """
+        flags = [] if source_arn is None else [f"--source-arn={source_arn}"]
+        printed = self.command("identity", "create-session", "--json", *flags, "--", role)
+        return cast("Credentials", json.loads(printed)["Credentials"])
+
+    def environment_of(self, role: str, source_arn: str | None = None) -> Mapping[str, str]:
+        """Return `environment` with the credentials of a new session of a role. See `create_session`."""
+        session = self.create_session(role, source_arn)
+        return {
+            **self.environment,
+            "AWS_ACCESS_KEY_ID": session["AccessKeyId"],
+            "AWS_SECRET_ACCESS_KEY": session["SecretAccessKey"],
+            "AWS_SESSION_TOKEN": session["SessionToken"],
+        }
+
+    def client(
+        self,
+        service: str = "kms",
+        region_name: str | None = None,
+        *,
+        role: str | None = None,
+        via_service: str | None = None,
+        service_principal: str | None = None,
+        source_arn: str | None = None,
+        **more: Any,
+    ) -> Any:
+        """Create a boto3 client for `kms`, `sts` or `iam`, by default in the first Region. `more` goes to boto3.
+
+        role: call as a session of this role. See `create_session`.
+        via_service: call through this AWS service, such as `s3`.
+        service_principal: call as this AWS service, such as `sns.amazonaws.com`.
+        source_arn: the resource for which that service makes the call.
+        """
         if self._session is None:
             try:
                 import boto3
@@ -160,7 +196,17 @@ class Cluster:
             # The default session would use the environment's credentials. Reuse ours, since loading models is slow.
             self._session = boto3.session.Session(aws_access_key_id="test", aws_secret_access_key="test")  # noqa: S106
         region_name = region_name or self.regions[0]
-        return self._session.client(service, **{"region_name": region_name, "endpoint_url": self.endpoint, **more})
+        settings = {"region_name": region_name, "endpoint_url": self.endpoint}
+        if role is not None:
+            session = self.create_session(role)
+            settings["aws_access_key_id"] = session["AccessKeyId"]
+            settings["aws_secret_access_key"] = session["SecretAccessKey"]
+            settings["aws_session_token"] = session["SessionToken"]
+        client = self._session.client(service, **{**settings, **more})
+        claims = {"via-service": via_service, "service-principal": service_principal, "source-arn": source_arn}
+        if headers := {f"x-keyrum-{name}": value for name, value in claims.items() if value is not None}:
+            client.meta.events.register("before-call", lambda params, **_: params["headers"].update(headers))
+        return client
 
     def command(self, *arguments: str) -> str:
         """Run a `keyrum` command against this cluster, such as `("fault", "delay", "50ms", "us-east-1")`."""
