@@ -3,6 +3,8 @@
 //! A seed file is YAML, either in Keyrum's format (with `keys:`) or in that of local-kms, another KMS emulator (with
 //! `Keys:`). Before any node starts, this module parses the whole file and checks that its keys could be created in an
 //! empty Region. The `apply` module creates the keys once the cluster is running.
+//!
+//! A seed file can also be a CloudFormation template or a `cdk.out` directory, which the `template` module translates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,12 +21,14 @@ use serde::{Deserialize, Deserializer};
 
 use crate::first_use::FirstUsePolicy;
 use apply::group_by_region;
+use template::{Deployment, Problem};
 use yaml::{LineError, parse_yaml};
 
 mod apply;
 mod keyrum_format;
 mod local_kms_format;
 mod material;
+mod template;
 mod yaml;
 
 /// The contents of a seed file, validated as far as is possible without a running cluster.
@@ -33,10 +37,14 @@ pub struct SeedFile {
     keys: Vec<SeedFileKey>,
     /// The entries that were skipped with a warning.
     skipped: Vec<LineError>,
+    /// The identities and key policies of a template.
+    deployment: Option<Deployment>,
 }
 
 /// A validated key of a seed file, with its line number.
 struct SeedFileKey {
+    /// The template that defines the key, which need not be the seed file itself.
+    template: Option<PathBuf>,
     line: u64,
     seed: KeySeed,
 }
@@ -51,6 +59,16 @@ pub struct SeedDefaults<'a> {
     pub policy: &'a FirstUsePolicy,
     /// The account of keys that name none.
     pub account: AccountId,
+    /// The names and values of `--seed-parameter`.
+    pub parameters: &'a [(String, String)],
+}
+
+impl SeedDefaults<'_> {
+    /// Resolves a Region, which must be in the cluster, or be allowed to start on first use.
+    fn admit(&self, name: &str) -> Result<Region, &'static str> {
+        let found = self.regions.iter().find(|region| region.as_str() == name);
+        found.cloned().map_or_else(|| self.policy.admit(name), Ok)
+    }
 }
 
 /// The reason why a seed file could not be read or applied.
@@ -221,20 +239,34 @@ impl SeedFile {
         })
     }
 
-    /// Reads and checks a file.
+    /// Reads and checks a file, or a `cdk.out` directory.
     pub fn read(file: &Path, defaults: &SeedDefaults<'_>) -> Result<Self, SeedFileError> {
+        if file.join("manifest.json").exists() {
+            return Self::from_template(file, None, defaults);
+        }
         let bytes = std::fs::read(file).map_err(|cause| SeedFileError::Unreadable {
             file: file.to_owned(),
             cause,
         })?;
         let text = text::decode(&bytes)
             .map_err(|error| LineError(error.line as u64, error.problem.to_owned()));
+        if let Ok(text) = &text
+            && template::is_template(text)
+        {
+            return Self::from_template(file, Some(text), defaults);
+        }
         let mut skipped = Vec::new();
+        if !defaults.parameters.is_empty() {
+            let problem =
+                "--seed-parameter has no effect, because the file is not a CloudFormation template";
+            skipped.push(LineError(1, problem.to_owned()));
+        }
         match text.and_then(|text| parse(&text, defaults, &mut skipped)) {
             Ok(keys) => Ok(Self {
                 file: file.to_owned(),
                 keys,
                 skipped,
+                deployment: None,
             }),
             Err(LineError(line, problem)) => Err(SeedFileError::Invalid {
                 file: file.to_owned(),
@@ -242,6 +274,53 @@ impl SeedFile {
                 problem,
             }),
         }
+    }
+
+    /// Translates a template, or without `text` a directory, and checks its keys like those of any seed file.
+    fn from_template(
+        file: &Path,
+        text: Option<&str>,
+        defaults: &SeedDefaults<'_>,
+    ) -> Result<Self, SeedFileError> {
+        let invalid = |file: &Path, line, problem| SeedFileError::Invalid {
+            file: file.to_owned(),
+            line: LineNumber(line),
+            problem,
+        };
+        let home = (defaults.account, defaults.region);
+        let (seeds, deployment) = template::translate(file, text, home, defaults.parameters)
+            .map_err(|Problem { at, text, .. }| invalid(&at.file, at.line, text))?;
+        let mut keys = Vec::new();
+        for (at, seed) in seeds {
+            for region in seed.regions() {
+                let rejected = |reason| {
+                    invalid(
+                        &at.file,
+                        at.line,
+                        format!("the key needs {region}, which {reason}"),
+                    )
+                };
+                defaults.admit(region.as_str()).map_err(rejected)?;
+            }
+            keys.push(SeedFileKey {
+                template: Some(at.file.to_path_buf()),
+                line: at.line,
+                seed,
+            });
+        }
+        if let Some((key, problem)) = first_rejected(&keys) {
+            return Err(invalid(
+                key.template.as_deref().unwrap_or(file),
+                key.line,
+                problem,
+            ));
+        }
+        Ok(Self {
+            file: file.to_owned(),
+            keys,
+            skipped: Vec::new(),
+            deployment: Some(deployment),
+        })
     }
 }
 
@@ -303,18 +382,22 @@ fn parse(
         }
         keys.push(key);
     }
-    // As a dry run, create each Region's keys in an empty state, and report the error with the lowest line number.
+    match first_rejected(&keys) {
+        Some((key, problem)) => Err(LineError(key.line, problem)),
+        None => Ok(keys),
+    }
+}
+
+/// As a dry run, creates each Region's keys in an empty state. Returns the error with the lowest line number.
+fn first_rejected(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
     let all = keys
         .iter()
         .flat_map(|key| key.seed.regions().map(move |region| (region, key)));
     let rejected = group_by_region(all).into_iter().filter_map(|group| {
         let checked = check_seeds(group.region, &group.seeds);
-        checked.err().map(|error| group.line_error(error))
+        checked.err().map(|error| group.rejected(error))
     });
-    match rejected.min_by_key(|LineError(line, _)| *line) {
-        Some(rejected) => Err(rejected),
-        None => Ok(keys),
-    }
+    rejected.min_by_key(|(key, _)| key.line)
 }
 
 /// Validates one entry, and fills in its defaults.
@@ -368,6 +451,7 @@ fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKe
         .map(|(days, next)| validator.rotation(days, next))
         .transpose()?;
     Ok(SeedFileKey {
+        template: None,
         line: entry.line,
         seed: KeySeed {
             key,
@@ -400,16 +484,8 @@ impl KeyValidator<'_> {
         )
     }
 
-    /// Resolves a Region, which must be in the cluster, or be allowed to start on first use.
     fn region(&self, field: &'static str, text: &str) -> Result<Region, LineError> {
-        let defaults = self.defaults;
-        let found = defaults
-            .regions
-            .iter()
-            .find(|region| region.as_str() == text);
-        let region = found
-            .cloned()
-            .map_or_else(|| defaults.policy.admit(text), Ok);
+        let region = self.defaults.admit(text);
         region.map_err(|reason| self.field_error(field, &format!("names {text}, which {reason}")))
     }
 

@@ -30,6 +30,7 @@ fn user_files_load_in_common_encodings() {
             nodes: 1,
         },
         account: "000000000000".parse().unwrap(),
+        parameters: &[],
     };
     // Each loader reads `file` as one kind of user file.
     type Loader<'r> = &'r dyn Fn() -> Result<(), String>;

@@ -25,7 +25,7 @@ use keyrum_state::State;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
-use super::{LineError, LineNumber, SeedFile, SeedFileError, SeedFileKey};
+use super::{LineNumber, SeedFile, SeedFileError, SeedFileKey};
 
 /// How long to wait without progress for replica keys that are being created. Any that take longer appear after
 /// startup.
@@ -42,13 +42,14 @@ type States = BTreeMap<Region, Arc<State>>;
 /// The keys of a seed file that one Region handles, with their line numbers.
 pub(super) struct RegionSeeds<'s> {
     pub(super) region: &'s Region,
-    lines: Vec<u64>,
+    keys: Vec<&'s SeedFileKey>,
     pub(super) seeds: Vec<&'s KeySeed>,
 }
 
-impl RegionSeeds<'_> {
-    pub(super) fn line_error(&self, error: SeedError) -> LineError {
-        LineError(self.lines[error.index], error.cause)
+impl<'s> RegionSeeds<'s> {
+    /// Returns the key that an error concerns, and the cause.
+    pub(super) fn rejected(&self, error: SeedError) -> (&'s SeedFileKey, String) {
+        (self.keys[error.index], error.cause)
     }
 }
 
@@ -62,12 +63,12 @@ pub(super) fn group_by_region<'s>(
         let index = index.unwrap_or_else(|| {
             groups.push(RegionSeeds {
                 region,
-                lines: Vec::new(),
+                keys: Vec::new(),
                 seeds: Vec::new(),
             });
             groups.len() - 1
         });
-        groups[index].lines.push(key.line);
+        groups[index].keys.push(key);
         groups[index].seeds.push(&key.seed);
     }
     groups
@@ -83,9 +84,30 @@ async fn latest_states(nodes: &RegionServices<'_>) -> Result<States, ServiceErro
 }
 
 impl SeedFile {
-    /// Creates the missing keys, aliases and replicas through one node of each Region, and returns a summary for the
-    /// user. With `wait`, or if a replica has aliases, also waits until the replicas are usable.
+    /// Creates what is missing through one node of each Region, and returns a summary for the user. With `wait`, or if
+    /// a replica has aliases or comes from a template, also waits until the replicas are usable.
     pub async fn apply(
+        &self,
+        nodes: &RegionServices<'_>,
+        wait: bool,
+    ) -> Result<String, SeedFileError> {
+        let summary = self
+            .apply_keys(nodes, wait || self.deployment.is_some())
+            .await?;
+        let Some(deployment) = &self.deployment else {
+            return Ok(summary);
+        };
+        let installed = deployment.install(nodes).await;
+        let installed = installed.map_err(|problem| SeedFileError::CreationFailed {
+            file: problem.at.file.to_path_buf(),
+            line: LineNumber(problem.at.line),
+            cause: problem.text,
+        })?;
+        Ok(summary + &installed)
+    }
+
+    /// Creates the missing keys, aliases and replicas.
+    async fn apply_keys(
         &self,
         nodes: &RegionServices<'_>,
         wait: bool,
@@ -154,14 +176,12 @@ impl SeedFile {
         let mut rejected = Vec::new();
         for group in groups {
             let checked = nodes[group.region].check_seeds(&group.seeds).await;
-            rejected.extend(checked.err().map(|error| group.line_error(error)));
+            rejected.extend(checked.err().map(|error| group.rejected(error)));
         }
-        if let Some(LineError(line, problem)) =
-            rejected.into_iter().min_by_key(|LineError(line, _)| *line)
-        {
+        if let Some((key, problem)) = rejected.into_iter().min_by_key(|(key, _)| key.line) {
             return Err(SeedFileError::Conflict {
-                file: self.file.clone(),
-                line: LineNumber(line),
+                file: key.template.as_ref().unwrap_or(&self.file).clone(),
+                line: LineNumber(key.line),
                 problem,
             });
         }
@@ -204,10 +224,10 @@ impl SeedFile {
     }
 
     fn creation_failed(&self, group: &RegionSeeds<'_>, error: SeedError) -> SeedFileError {
-        let LineError(line, cause) = group.line_error(error);
+        let (key, cause) = group.rejected(error);
         SeedFileError::CreationFailed {
-            file: self.file.clone(),
-            line: LineNumber(line),
+            file: key.template.as_ref().unwrap_or(&self.file).clone(),
+            line: LineNumber(key.line),
             cause,
         }
     }

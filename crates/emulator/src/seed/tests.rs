@@ -35,6 +35,7 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
             nodes: 1,
         },
         account: "000000000000".parse().unwrap(),
+        parameters: &[],
     };
     let summarize = |key: &SeedFileKey| {
         let (seed, region) = (&key.seed, &key.seed.region);

@@ -105,9 +105,14 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "FILE", requires = "tls_cert", help_heading = NETWORK)]
     pub(crate) tls_key: Option<PathBuf>,
     /// Create the keys, aliases and key material described in this YAML file, unless they already exist. The file may
-    /// be in Keyrum's seed format or in the format of local-kms
+    /// be in Keyrum's seed format or in the format of local-kms. It may also be a CloudFormation or SAM template or a
+    /// cdk.out directory, whose roles, users and policies are created too
     #[arg(long, alias = "seed", value_name = "FILE", help_heading = DATA)]
     pub(crate) seed_file: Option<PathBuf>,
+    /// Set a parameter of the template in --seed-file, or another value that Keyrum asks for. STACK:NAME applies to one
+    /// stack. May be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_seed_parameter, requires = "seed_file", help_heading = DATA)]
+    pub(crate) seed_parameter: Vec<(String, String)>,
     /// Warn about a seed file that is invalid or cannot be applied, and start anyway
     #[arg(long, help_heading = DATA)]
     pub(crate) ignore_invalid_seed: bool,
@@ -184,4 +189,9 @@ fn parse_factor(text: &str) -> Result<f64, String> {
         Ok(factor) if factor > 0.0 && factor.is_finite() => Ok(factor),
         _ => Err("expected a number greater than 0".to_owned()),
     }
+}
+
+fn parse_seed_parameter(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }

@@ -87,6 +87,9 @@ pub(crate) struct LabExplore {
     /// Create the keys in this seed file first, as with `keyrum dev`
     #[arg(long, alias = "seed", value_name = "FILE", help_heading = CLUSTER)]
     seed_file: Option<PathBuf>,
+    /// Set a parameter of the template in --seed-file, as with `keyrum dev`
+    #[arg(long, value_name = "NAME=VALUE", requires = "seed_file", help_heading = CLUSTER)]
+    seed_parameter: Vec<OsString>,
     /// Create the identities in this file first, as with `keyrum dev`
     #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
     identities: Option<PathBuf>,
@@ -124,6 +127,8 @@ impl From<LabExplore> for ExploreOptions {
                 args.identities.map(PathBuf::into_os_string),
             ),
         ];
+        let parameters = args.seed_parameter.into_iter();
+        let parameters = parameters.map(|value| ("--seed-parameter=", Some(value)));
         let format_flag = |(name, value): (&str, Option<OsString>)| {
             Some([name.into(), value?].into_iter().collect::<OsString>())
         };
@@ -148,7 +153,11 @@ impl From<LabExplore> for ExploreOptions {
             junit: args.junit,
             json: args.json_file,
             forward: args.forward,
-            cluster_flags: cluster_flags.into_iter().filter_map(format_flag).collect(),
+            cluster_flags: cluster_flags
+                .into_iter()
+                .chain(parameters)
+                .filter_map(format_flag)
+                .collect(),
             dev_args: args.dev_args,
         }
     }

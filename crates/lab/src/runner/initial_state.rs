@@ -31,6 +31,9 @@ pub(super) async fn create_seeded_keys(dir: &Path, topology: &Topology) -> Resul
         "--nodes",
         &topology.nodes().to_string(),
     ]);
+    for parameter in &topology.seed_parameters {
+        dev.arg(format!("--seed-parameter={parameter}"));
+    }
     if let Some(file) = topology.identities() {
         dev.arg("--identities").arg(file);
     }

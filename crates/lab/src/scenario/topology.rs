@@ -52,6 +52,9 @@ pub struct Topology {
     /// path is resolved from the working directory.
     #[serde(default)]
     seed: Option<Spanned<PathBuf>>,
+    /// The parameters of a template in `seed`, each as `"NAME=VALUE"`.
+    #[serde(default)]
+    pub seed_parameters: Vec<String>,
     /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
     /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
     #[serde(default)]
@@ -243,6 +246,7 @@ impl Default for Topology {
             propagation_delay: Duration::ZERO,
             hold_transient: Duration::ZERO,
             node_round_trip_ms: 0,
+            seed_parameters: Vec::new(),
             identities: None,
             seed: None,
             heartbeat: None,

@@ -151,6 +151,7 @@ fn read_seeds(
         regions: region_names,
         policy,
         account: settings.seed_account.unwrap_or(account),
+        parameters: &args.seed_parameter,
     };
     settings
         .seed

@@ -1,0 +1,384 @@
+//! Translates roles, users, groups and policies into the identities that the IAM API would store.
+//!
+//! Deviation: a group is not created. Each of its members gets the group's policies instead.
+
+use std::collections::BTreeMap;
+
+use keyrum_authz::PolicyKind;
+use keyrum_state::{
+    IamSettings, Identity, ManagedPolicy, PolicyArn, PolicyVersion, Role, SESSION_SECONDS_MIN,
+    StoredPolicy, User, aws_policies,
+};
+use keyrum_types::{AccountId, UnixMillis};
+
+use super::node::{Node, Position, Result};
+use super::policy::policy_text;
+use super::references::IamName;
+use super::report::Report;
+use super::resource::Evaluated;
+use super::stacks::{GROUP, MANAGED_POLICY, ROLE, USER};
+
+/// The resource type of a policy's holder, with the properties that name one holder and several.
+const HOLDERS: [(&str, &str, &str); 3] = [
+    (ROLE, "RoleName", "Roles"),
+    (USER, "UserName", "Users"),
+    (GROUP, "GroupName", "Groups"),
+];
+
+/// The state machine fills in creation times.
+const UNSET: UnixMillis = UnixMillis(0);
+
+/// The account, resource type and lowercase name of a role, user or group.
+type HolderName = (AccountId, &'static str, String);
+
+/// The policies of a role, user or group.
+#[derive(Default, Clone)]
+struct Permissions {
+    inline: BTreeMap<String, StoredPolicy>,
+    iam: IamSettings,
+    groups: Vec<HolderName>,
+}
+
+struct Translation<'a> {
+    report: &'a mut Report,
+    holders: BTreeMap<HolderName, Permissions>,
+    /// The managed policies by ARN.
+    policies: BTreeMap<String, (Position, Identity)>,
+}
+
+/// Returns the managed policies, users and roles, in an order in which they can be created.
+pub(super) fn translate(
+    resources: &[Evaluated<'_>],
+    report: &mut Report,
+) -> Result<Vec<(Position, Identity)>> {
+    let of_kind = |kind| {
+        resources
+            .iter()
+            .filter(move |item| item.resource.kind == kind)
+    };
+    let mut translation = Translation {
+        report,
+        holders: BTreeMap::new(),
+        policies: BTreeMap::new(),
+    };
+    for item in of_kind(MANAGED_POLICY) {
+        let name = item.scope.iam_name(item.resource)?;
+        translation.report.load(item.resource, &name.arn);
+        translation.add_managed_policy(item, name, item.properties.require("PolicyDocument")?)?;
+    }
+    // A user's groups must be known before the user.
+    for kind in [GROUP, USER, ROLE] {
+        of_kind(kind).try_for_each(|item| translation.add_holder(item, kind))?;
+    }
+    for item in resources {
+        match item.resource.kind.trim_start_matches("AWS::IAM::") {
+            "Policy" | "RolePolicy" | "UserPolicy" | "GroupPolicy" | "ManagedPolicy" => {
+                translation.attach(item)?
+            }
+            "UserToGroupAddition" => translation.add_members(item)?,
+            _ => {}
+        }
+    }
+    let principals = of_kind(USER)
+        .chain(of_kind(ROLE))
+        .map(|item| Ok((item.resource.node.at.clone(), translation.principal(item)?)));
+    let principals = principals.collect::<Result<Vec<_>>>()?;
+    Ok(translation
+        .policies
+        .into_values()
+        .chain(principals)
+        .collect())
+}
+
+fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderName {
+    (
+        item.scope.stack.target.account,
+        kind,
+        name.to_ascii_lowercase(),
+    )
+}
+
+impl Translation<'_> {
+    fn document(&mut self, node: &Node, kind: PolicyKind) -> Result<StoredPolicy> {
+        policy_text(node, kind, &mut self.report.placeholders).map(StoredPolicy::new)
+    }
+
+    fn add_managed_policy(
+        &mut self,
+        item: &Evaluated<'_>,
+        name: IamName,
+        document: &Node,
+    ) -> Result<()> {
+        let version = PolicyVersion {
+            document: self.document(document, PolicyKind::Identity)?,
+            created: UNSET,
+        };
+        let policy = ManagedPolicy {
+            account: item.scope.stack.target.account,
+            path: name.path,
+            name: name.name,
+            id: name.unique_id,
+            created: UNSET,
+            description: item
+                .description()
+                .filter(|_| item.resource.kind == MANAGED_POLICY),
+            tags: BTreeMap::new(),
+            versions: [(1, version)].into(),
+            default_version: 1,
+            last_version: 1,
+        };
+        let at = item.resource.node.at.clone();
+        match self
+            .policies
+            .insert(name.arn.clone(), (at, Identity::Policy(policy)))
+        {
+            Some(_) => Err(item
+                .properties
+                .at
+                .problem(format!("{} is defined twice", name.arn))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a managed policy is AWS's, the templates' or the user's, and returns its ARN.
+    fn policy_arn(&mut self, item: &Evaluated<'_>, node: &Node) -> Result<String> {
+        let arn = node.text()?.to_owned();
+        let parts =
+            PolicyArn::parse(&arn).ok_or_else(|| node.expected("the ARN of a managed policy"))?;
+        if parts.account.is_none() {
+            match aws_policies()
+                .iter()
+                .find(|known| known.name.eq_ignore_ascii_case(parts.name))
+            {
+                Some(known) if (known.path, known.name) != (parts.path, parts.name) => {
+                    return Err(node.expected(&format!(
+                        "an ARN that ends in policy{}{}",
+                        known.path, known.name
+                    )));
+                }
+                Some(_) => {}
+                None => drop(self.report.unevaluated.insert(parts.name.to_owned())),
+            }
+        } else if parts.account != Some(item.scope.stack.target.account) {
+            return Err(
+                node.expected("a policy of the stack's account; choose the account with --account")
+            );
+        } else if !self.policies.contains_key(&arn) {
+            let missing = || {
+                node.at.problem(format!("no template defines the policy {arn}; supply its document with --seed-parameter '{arn}=JSON'"))
+            };
+            let document = node.at.text(item.scope.supplied(&arn).ok_or_else(missing)?);
+            let unique_id = item.scope.stack.target.unique_id("ANPA", &arn);
+            let name = IamName {
+                name: parts.name.to_owned(),
+                path: parts.path.to_owned(),
+                arn: arn.clone(),
+                unique_id,
+            };
+            self.add_managed_policy(item, name, &document)?;
+        }
+        Ok(arn)
+    }
+
+    /// Adds a role, user or group with the policies in its own properties.
+    fn add_holder(&mut self, item: &Evaluated<'_>, kind: &'static str) -> Result<()> {
+        let (properties, name) = (&item.properties, item.scope.iam_name(item.resource)?);
+        let mut permissions = Permissions::default();
+        for policy in properties.items_of("Policies")? {
+            policy.check_fields("PolicyName PolicyDocument")?;
+            let document =
+                self.document(policy.require("PolicyDocument")?, PolicyKind::Identity)?;
+            permissions.add_inline(policy.require("PolicyName")?, document)?;
+        }
+        for arn in properties.items_of("ManagedPolicyArns")? {
+            permissions.iam.attached.insert(self.policy_arn(item, arn)?);
+        }
+        let boundary = properties
+            .get("PermissionsBoundary")?
+            .filter(|arn| !matches!(arn.text(), Ok("")));
+        permissions.iam.boundary_arn =
+            boundary.map(|arn| self.policy_arn(item, arn)).transpose()?;
+        permissions.iam.description = item.description();
+        for group in properties.items_of("Groups")? {
+            permissions.groups.push(self.group(item, group)?);
+        }
+        if properties.get("LoginProfile")?.is_some() {
+            self.report.skip(item.resource, "only the LoginProfile");
+        }
+        self.report.load(
+            item.resource,
+            if kind == GROUP {
+                "its members get its policies"
+            } else {
+                &name.arn
+            },
+        );
+        match self
+            .holders
+            .insert(holder_name(item, kind, &name.name), permissions)
+        {
+            Some(_) => Err(properties
+                .at
+                .problem(format!("{} is defined twice", name.arn))),
+            None => Ok(()),
+        }
+    }
+
+    fn group(&self, item: &Evaluated<'_>, name: &Node) -> Result<HolderName> {
+        let group = holder_name(item, GROUP, name.text()?);
+        if !self.holders.contains_key(&group) {
+            return Err(name.at.problem(format!("no template defines the group {}, so its policies are unknown; add it to the template", name.text()?)));
+        }
+        Ok(group)
+    }
+
+    /// Returns a holder's policies. Reports a holder that the templates do not define, and that is therefore not loaded.
+    fn holder(
+        &mut self,
+        item: &Evaluated<'_>,
+        kind: &'static str,
+        name: &Node,
+    ) -> Result<Option<&mut Permissions>> {
+        let name = name.text()?;
+        let permissions = self.holders.get_mut(&holder_name(item, kind, name));
+        match permissions {
+            Some(_) => self
+                .report
+                .load(item.resource, &format!("applies to {name}")),
+            None => self.report.skip(
+                item.resource,
+                &format!("for {name}, which no template defines"),
+            ),
+        }
+        Ok(permissions)
+    }
+
+    fn add_members(&mut self, item: &Evaluated<'_>) -> Result<()> {
+        let group = self.group(item, item.properties.require("GroupName")?)?;
+        for user in item.properties.items_of("Users")? {
+            if let Some(permissions) = self.holder(item, USER, user)? {
+                permissions.groups.push(group.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a policy that is a resource of its own to the holders that it names.
+    fn attach(&mut self, item: &Evaluated<'_>) -> Result<()> {
+        let properties = &item.properties;
+        let document =
+            self.document(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
+        let mut has_holder = false;
+        for (kind, one, several) in HOLDERS {
+            for name in properties
+                .items_of(several)?
+                .iter()
+                .chain(properties.get(one)?)
+            {
+                has_holder = true;
+                let Some(permissions) = self.holder(item, kind, name)? else {
+                    continue;
+                };
+                if item.resource.kind == MANAGED_POLICY {
+                    permissions
+                        .iam
+                        .attached
+                        .insert(item.scope.iam_name(item.resource)?.arn);
+                } else {
+                    item.scope.charge(&name.at, document.text().len())?;
+                    permissions.add_inline(properties.require("PolicyName")?, document.clone())?;
+                }
+            }
+        }
+        if !has_holder && item.resource.kind != MANAGED_POLICY {
+            return Err(properties
+                .at
+                .problem("the policy names no role, user or group"));
+        }
+        Ok(())
+    }
+
+    /// Builds a user or role with all of its policies.
+    fn principal(&mut self, item: &Evaluated<'_>) -> Result<Identity> {
+        let kind = if item.resource.kind == USER {
+            USER
+        } else {
+            ROLE
+        };
+        let IamName {
+            name,
+            path,
+            unique_id: id,
+            ..
+        } = item.scope.iam_name(item.resource)?;
+        let Permissions {
+            inline: mut policies,
+            mut iam,
+            groups,
+        } = self.holders[&holder_name(item, kind, &name)].clone();
+        for group in &groups {
+            let permissions = &self.holders[group];
+            iam.attached
+                .extend(permissions.iam.attached.iter().cloned());
+            for (name, document) in &permissions.inline {
+                item.scope
+                    .charge(&item.properties.at, document.text().len())?;
+                policies.insert(format!("{}@{name:.63}", group.2), document.clone());
+            }
+        }
+        let (account, tags) = (item.scope.stack.target.account, item.tags()?);
+        let (created, boundary) = (UNSET, None);
+        if kind == USER {
+            let access_keys = Vec::new();
+            return Ok(Identity::User(User {
+                account,
+                path,
+                name,
+                id,
+                created,
+                tags,
+                policies,
+                boundary,
+                access_keys,
+                iam,
+            }));
+        }
+        let trust = self.document(
+            item.properties.require("AssumeRolePolicyDocument")?,
+            PolicyKind::Trust,
+        )?;
+        let seconds = item.properties.get("MaxSessionDuration")?;
+        let session_seconds_max = seconds.map_or(Ok(SESSION_SECONDS_MIN), |seconds| {
+            seconds.parse("a number of seconds")
+        })?;
+        Ok(Identity::Role(Role {
+            account,
+            path,
+            name,
+            id,
+            created,
+            tags,
+            trust,
+            policies,
+            boundary,
+            session_seconds_max,
+            iam,
+        }))
+    }
+}
+
+impl Permissions {
+    /// Adds an inline policy. In AWS, the order of deployment would decide between two policies of one name.
+    fn add_inline(&mut self, name: &Node, document: StoredPolicy) -> Result<()> {
+        match self
+            .inline
+            .insert(name.text()?.to_owned(), document.clone())
+        {
+            Some(other) if other != document => Err(name.at.problem(format!(
+                "two inline policies of one role, user or group are named {}; rename one",
+                name.text()?
+            ))),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! Resolves references to parameters, resources and other stacks.
+
+use std::fmt::Display;
+
+use keyrum_types::KeyId;
+
+use super::functions::Scope;
+use super::node::{Node, Position, Result, Value};
+use super::stacks::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, Resource, USER};
+
+/// The name and ARN of a role, user, group or managed policy.
+pub(super) struct IamName {
+    pub(super) name: String,
+    pub(super) path: String,
+    pub(super) arn: String,
+    pub(super) unique_id: String,
+}
+
+impl<'a> Scope<'a> {
+    /// Returns the value of `--seed-parameter NAME` for this stack.
+    pub(super) fn supplied(self, name: &str) -> Option<&'a str> {
+        self.evaluator.overrides.get(&self.stack.target.name, name)
+    }
+
+    /// Evaluates one property of a resource. The role of a SAM function also has those of `Globals`.
+    pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<Node>> {
+        let global = self.stack.template.find(&["Globals", "Function", name]);
+        let global = global.filter(|_| resource.is_function_role);
+        let node = resource.node.find(&["Properties", name]).or(global);
+        let node = node.map(|node| self.evaluate(node)).transpose()?;
+        Ok(node.filter(|node| !node.is_null()))
+    }
+
+    /// Returns the scope and the resource that create this stack, if it is nested.
+    fn parent(self) -> Option<(Scope<'a>, &'a Resource)> {
+        let (index, id) = self.stack.parent.as_ref()?;
+        let parent = self.evaluator.scope(*index);
+        Some((parent, &parent.stack.resources[id]))
+    }
+
+    /// Returns whether the conditions of a resource or output, and of the stacks around it, are true.
+    pub(super) fn is_deployed(self, definition: &Node) -> Result<bool> {
+        if let Some((parent, resource)) = self.parent()
+            && !parent.is_deployed(&resource.node)?
+        {
+            return Ok(false);
+        }
+        definition
+            .get("Condition")?
+            .map_or(Ok(true), |name| self.condition(name))
+    }
+
+    /// Returns the value of `NAME` or `RESOURCE.ATTRIBUTE`.
+    pub(super) fn reference(self, name: &str, at: &Position) -> Result<Node> {
+        let target = &self.stack.target;
+        let (region, partition) = (&target.region, target.region.partition());
+        let text = match name {
+            "AWS::NoValue" => return Ok(at.node(Value::Null)),
+            "AWS::NotificationARNs" => return Ok(at.node(Value::List(Vec::new()))),
+            "AWS::AccountId" => target.account.to_string(),
+            "AWS::Partition" => partition.to_owned(),
+            "AWS::Region" => region.to_string(),
+            "AWS::StackName" => target.name.clone(),
+            "AWS::StackId" => {
+                let uuid = KeyId::single_region(target.hash("").to_be_bytes());
+                format!(
+                    "arn:{partition}:cloudformation:{region}:{}:stack/{}/{uuid}",
+                    target.account, target.name
+                )
+            }
+            "AWS::URLSuffix" if partition == "aws-cn" => "amazonaws.com.cn".to_owned(),
+            "AWS::URLSuffix" => "amazonaws.com".to_owned(),
+            _ => {
+                if let Some(definition) = self.stack.template.find(&["Parameters", name]) {
+                    return self.parameter(name, definition, at);
+                }
+                let (id, attribute) = name.split_once('.').unwrap_or((name, ""));
+                return match self.stack.resources.get(id) {
+                    Some(resource) => self.attribute(resource, attribute, name, at),
+                    // SAM generates further resources, such as ServerlessRestApi.
+                    None => {
+                        self.supplied_or(name, "is not a parameter or resource of the template", at)
+                    }
+                };
+            }
+        };
+        Ok(at.text(text))
+    }
+
+    fn supplied_or(self, name: &str, reason: &str, at: &Position) -> Result<Node> {
+        let text = self.supplied(name).map(|text| at.text(text));
+        text.ok_or_else(|| at.missing(name, reason, String::new()))
+    }
+
+    fn parameter(self, name: &str, definition: &Node, at: &Position) -> Result<Node> {
+        let kind = definition.require("Type")?.text()?;
+        let is_stored = kind.starts_with("AWS::SSM::Parameter::Value");
+        let passed = self.parent().and_then(|(parent, resource)| {
+            Some(parent.evaluate(resource.node.find(&["Properties", "Parameters", name])?))
+        });
+        let passed = passed.transpose()?.filter(|value| !value.is_null());
+        let value = match (passed, definition.get("Default")?) {
+            _ if is_stored => self.supplied_or(name, "is stored in Parameter Store", at)?,
+            (Some(passed), _) => passed,
+            (None, Some(default)) if self.supplied(name).is_none() => at.text(default.text()?),
+            (None, _) => self.supplied_or(name, "is a parameter without a default", at)?,
+        };
+        let text = value.text()?;
+        let is_list = kind.contains("List");
+        let items: Vec<_> = if is_list {
+            text.split(',').map(str::trim).collect()
+        } else {
+            vec![text]
+        };
+        let allowed = definition.items_of("AllowedValues")?.iter().map(Node::text);
+        let allowed = allowed.collect::<Result<Vec<_>>>()?;
+        self.charge(at, items.len() * allowed.len())?;
+        if !is_stored && !allowed.is_empty() && !items.iter().all(|item| allowed.contains(item)) {
+            return Err(definition.at.problem(format!(
+                "the parameter {name} must be one of {}",
+                allowed.join(", ")
+            )));
+        }
+        let list = || {
+            at.node(Value::List(
+                items.iter().map(|item| at.text(*item)).collect(),
+            ))
+        };
+        Ok(if is_list { list() } else { at.text(text) })
+    }
+
+    /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty.
+    fn attribute(
+        self,
+        resource: &Resource,
+        attribute: &str,
+        name: &str,
+        at: &Position,
+    ) -> Result<Node> {
+        let kind = resource.kind.as_str();
+        let is_loaded = [KEY, REPLICA_KEY, ROLE, USER, GROUP, MANAGED_POLICY].contains(&kind);
+        if is_loaded && !self.is_deployed(&resource.node)? {
+            return Err(at.problem(format!(
+                "{} is not created, because its condition is false",
+                resource.id
+            )));
+        }
+        let text = match (kind, attribute) {
+            (KEY | REPLICA_KEY, "" | "KeyId") => self.key_id(resource)?.to_string(),
+            (KEY | REPLICA_KEY, "Arn") => self.key_arn(self.key_id(resource)?),
+            ("AWS::KMS::Alias", "") => {
+                return self.evaluate(resource.node.require("Properties")?.require("AliasName")?);
+            }
+            (ROLE | USER | GROUP, "") => self.iam_name(resource)?.name,
+            (ROLE | USER | GROUP, "Arn") | (MANAGED_POLICY, "" | "PolicyArn") => {
+                self.iam_name(resource)?.arn
+            }
+            (ROLE, "RoleId") | (MANAGED_POLICY, "PolicyId") => self.iam_name(resource)?.unique_id,
+            _ if is_loaded => {
+                return Err(at.problem(format!(
+                    "Keyrum does not know the attribute {attribute} of {kind}"
+                )));
+            }
+            _ => return self.skipped_attribute(resource, attribute, name, at),
+        };
+        Ok(at.text(text))
+    }
+
+    fn skipped_attribute(
+        self,
+        resource: &Resource,
+        attribute: &str,
+        name: &str,
+        at: &Position,
+    ) -> Result<Node> {
+        if let Some(text) = self.supplied(name) {
+            return Ok(at.text(text));
+        }
+        if let (Some(child), Some(output)) = (resource.child, attribute.strip_prefix("Outputs.")) {
+            return self.evaluator.scope(child).output(output, at);
+        }
+        // CDK passes a value to another Region through a pair of custom resources.
+        if resource.kind == "Custom::CrossRegionExportReader" {
+            let path = ["Properties", "WriterProps", "exports", attribute];
+            for scope in self.evaluator.scopes() {
+                if let Some(value) = scope
+                    .stack
+                    .resources
+                    .values()
+                    .find_map(|writer| writer.node.find(&path))
+                {
+                    return scope.evaluate(value);
+                }
+            }
+        }
+        // A resource's own ARN names its service, even if the rest is unknown.
+        let prefix = match resource.kind.split("::").collect::<Vec<_>>()[..] {
+            ["AWS", service, kind] if attribute == "Arn" || attribute == format!("{kind}Arn") => {
+                format!(
+                    "arn:{}:{}:",
+                    self.stack.target.region.partition(),
+                    service.to_lowercase()
+                )
+            }
+            _ => String::new(),
+        };
+        Err(at.missing(
+            name,
+            &format!(
+                "belongs to a skipped {}, and could change a KMS decision here",
+                resource.kind
+            ),
+            prefix,
+        ))
+    }
+
+    fn output(self, name: &str, at: &Position) -> Result<Node> {
+        match self.stack.template.find(&["Outputs", name]) {
+            Some(output) if self.is_deployed(output)? => self.evaluate(output.require("Value")?),
+            _ => Err(at.problem(format!(
+                "the stack {} has no output {name}",
+                self.stack.target.name
+            ))),
+        }
+    }
+
+    /// Evaluates `Fn::GetStackOutput`.
+    pub(super) fn stack_output(self, fields: &Node) -> Result<Node> {
+        let (stack, output) = (
+            fields.require("StackName")?.text()?,
+            fields.require("OutputName")?.text()?,
+        );
+        let own = &self.stack.target;
+        let region = fields.text_of("Region")?.unwrap_or(own.region.as_str());
+        let account = fields
+            .text_of("RoleArn")?
+            .and_then(|arn| arn.split(':').nth(4)?.parse().ok());
+        let wanted = (stack, region, account.unwrap_or(own.account));
+        let producer = self.evaluator.scopes().find(|scope| {
+            let target = &scope.stack.target;
+            (target.name.as_str(), target.region.as_str(), target.account) == wanted
+        });
+        match producer {
+            Some(producer) => producer.output(output, &fields.at),
+            None => self.supplied_or(
+                &format!("{stack}.{output}"),
+                "is an output of a stack that is not loaded",
+                &fields.at,
+            ),
+        }
+    }
+
+    /// Evaluates `Fn::ImportValue`, which sees the exports of its own account and Region.
+    pub(super) fn import(self, name: &str, at: &Position) -> Result<Node> {
+        let place = |scope: Scope<'a>| (scope.stack.target.account, &scope.stack.target.region);
+        let is_other = |scope: &Scope<'a>| {
+            place(*scope) == place(self) && !std::ptr::eq(scope.stack, self.stack)
+        };
+        for scope in self
+            .evaluator
+            .scopes()
+            .filter(is_other)
+            .filter(|_| self.supplied(name).is_none())
+        {
+            for (_, output) in scope.stack.template.entries_of("Outputs")? {
+                let Some(export) = output.find(&["Export", "Name"]) else {
+                    continue;
+                };
+                self.charge(at, 1)?;
+                let is_match = match &export.value {
+                    Value::Text(text) => text == name,
+                    _ => scope.text(export).is_ok_and(|text| text == name),
+                };
+                if is_match && scope.is_deployed(output)? {
+                    return scope.evaluate(output.require("Value")?);
+                }
+            }
+        }
+        self.supplied_or(
+            name,
+            "is not exported by a loaded stack of this account and Region",
+            at,
+        )
+    }
+
+    pub(super) fn key_id(self, resource: &Resource) -> Result<KeyId> {
+        if resource.kind == REPLICA_KEY {
+            let arn = self.evaluate(
+                resource
+                    .node
+                    .require("Properties")?
+                    .require("PrimaryKeyArn")?,
+            )?;
+            let id = arn
+                .text()?
+                .split_once(":key/mrk-")
+                .and_then(|(_, id)| format!("mrk-{id}").parse().ok());
+            return id.ok_or_else(|| arn.expected("the ARN of a multi-Region key"));
+        }
+        let bytes = self.stack.target.hash(&resource.id).to_be_bytes();
+        Ok(match self.property(resource, "MultiRegion")? {
+            Some(flag) if flag.parse("true or false")? => KeyId::multi_region(bytes),
+            _ => KeyId::single_region(bytes),
+        })
+    }
+
+    pub(super) fn key_arn(self, id: impl Display) -> String {
+        let (account, region) = (self.stack.target.account, &self.stack.target.region);
+        format!("arn:{}:kms:{region}:{account}:key/{id}", region.partition())
+    }
+
+    pub(super) fn iam_name(self, resource: &Resource) -> Result<IamName> {
+        let (name_property, kind, prefix) = match resource.kind.as_str() {
+            ROLE => ("RoleName", "role", "AROA"),
+            USER => ("UserName", "user", "AIDA"),
+            GROUP => ("GroupName", "group", "AGPA"),
+            _ => ("ManagedPolicyName", "policy", "ANPA"),
+        };
+        let target = &self.stack.target;
+        let text = |name| {
+            self.property(resource, name)?
+                .map(|node| node.text().map(str::to_owned))
+                .transpose()
+        };
+        let name = text(name_property)?.unwrap_or_else(|| target.generated_name(&resource.id));
+        let path = text(if resource.is_function_role {
+            "RolePath"
+        } else {
+            "Path"
+        })?;
+        let path = path.unwrap_or_else(|| "/".to_owned());
+        let arn = format!(
+            "arn:{}:iam::{}:{kind}{path}{name}",
+            target.region.partition(),
+            target.account
+        );
+        let unique_id = target.unique_id(prefix, &arn);
+        Ok(IamName {
+            name,
+            path,
+            arn,
+            unique_id,
+        })
+    }
+}

@@ -1,0 +1,161 @@
+//! Builds the execution role that SAM generates for a function, as far as it concerns KMS.
+//!
+//! Source: AWS SAM Developer Guide, "AWS::Serverless::Function" and "AWS SAM policy templates".
+
+use keyrum_state::aws_policies;
+
+use super::functions::Scope;
+use super::node::{Map, Node, Result, Value, is_listed};
+use super::report::Report;
+use super::resource::Evaluated;
+use super::stacks::Resource;
+
+/// The policy templates that have no action of KMS, STS or IAM.
+const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
+
+const FUNCTION_PROPERTIES: &str = "Architectures AssumeRolePolicyDocument AutoPublishAlias AutoPublishAliasAllProperties \
+    AutoPublishCodeSha256 CapacityProviderConfig CodeSigningConfigArn CodeUri DeadLetterQueue DeploymentPreference \
+    Description DurableConfig Environment EphemeralStorage EventInvokeConfig Events FileSystemConfigs FunctionName \
+    FunctionScalingConfig FunctionUrlConfig Handler ImageConfig ImageUri InlineCode KmsKeyArn Layers LoggingConfig \
+    MemorySize PackageType PermissionsBoundary Policies PropagateTags ProvisionedConcurrencyConfig \
+    PublishToLatestPublished RecursiveLoop ReservedConcurrentExecutions Role RolePath Runtime RuntimeManagementConfig \
+    SnapStart SourceKMSKeyArn Tags TenancyConfig Timeout Tracing VersionDeletionPolicy VersionDescription VpcConfig";
+
+const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
+    {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["lambda.amazonaws.com"]}}]}"#;
+
+/// Returns a function's role with the properties of an `AWS::IAM::Role`, or `None` if the function names its own role.
+pub(super) fn function_role<'a>(
+    scope: Scope<'a>,
+    resource: &'a Resource,
+    report: &mut Report,
+) -> Result<Option<Evaluated<'a>>> {
+    let at = &resource.node.at;
+    if scope.property(resource, "Role")?.is_some() {
+        return Ok(None);
+    }
+    resource.node.check_fields("Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata Connectors")?;
+    let globals = scope.stack.template.find(&["Globals", "Function"]);
+    let sources = [globals, resource.node.get("Properties")?];
+    let mut tags = vec![at.map([
+        ("Key", at.text("lambda:createdBy")),
+        ("Value", at.text("SAM")),
+    ])];
+    for source in sources.into_iter().flatten() {
+        for name in source
+            .map()?
+            .keys()
+            .filter(|name| !is_listed(FUNCTION_PROPERTIES, name))
+        {
+            report.skip(
+                resource,
+                &format!("only the function's unknown property {name}"),
+            );
+        }
+        if let Some(node) = source.get("Tags")? {
+            let tag = |(name, value): (&String, &Node)| {
+                value
+                    .at
+                    .map([("Key", at.text(name)), ("Value", value.clone())])
+            };
+            tags.extend(scope.evaluate(node)?.map()?.iter().map(tag));
+        }
+    }
+    let (inline, attached) = policies(scope, resource)?;
+    let trust = scope.property(resource, "AssumeRolePolicyDocument")?;
+    let boundary = scope.property(resource, "PermissionsBoundary")?;
+    let properties = at.map([
+        (
+            "AssumeRolePolicyDocument",
+            trust.unwrap_or_else(|| at.text(DEFAULT_TRUST)),
+        ),
+        (
+            "PermissionsBoundary",
+            boundary.unwrap_or_else(|| at.node(Value::Null)),
+        ),
+        ("Policies", at.node(Value::List(inline))),
+        ("ManagedPolicyArns", at.node(Value::List(attached))),
+        ("Tags", at.node(Value::List(tags))),
+    ]);
+    Ok(Some(Evaluated {
+        scope,
+        resource,
+        properties,
+    }))
+}
+
+/// Returns the inline policies and the ARNs of the managed policies.
+fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Node>)> {
+    let (mut documents, mut attached) = (Vec::new(), Vec::new());
+    let entries = scope.property(resource, "Policies")?;
+    for entry in entries.iter().flat_map(Node::one_or_many) {
+        match &entry.value {
+            Value::Text(arn) if arn.starts_with("arn:") => attached.push(entry.clone()),
+            Value::Text(name) => {
+                let known = aws_policies().iter().find(|known| known.name == name);
+                let (partition, path) = (
+                    scope.stack.target.region.partition(),
+                    known.map_or("/", |known| known.path),
+                );
+                attached.push(
+                    entry
+                        .at
+                        .text(format!("arn:{partition}:iam::aws:policy{path}{name}")),
+                );
+            }
+            _ if entry.get("Statement")?.is_some() => documents.push(entry.clone()),
+            _ => documents.extend(expand_template(scope, entry.map()?)?),
+        }
+    }
+    // Kafka and MQ event sources may decrypt their secret.
+    let events = resource
+        .node
+        .find(&["Properties", "Events"])
+        .map(Node::map)
+        .transpose()?;
+    for event in events.into_iter().flat_map(Map::values) {
+        if let Some(key) = event.find(&["Properties", "SecretsManagerKmsKeyId"]) {
+            documents.push(allow(scope, "Decrypt", &scope.evaluate(key)?)?);
+        }
+    }
+    let named = documents.into_iter().enumerate().map(|(index, document)| {
+        let name = document
+            .at
+            .text(format!("{:.100}Policy{index}", resource.id));
+        name.at
+            .clone()
+            .map([("PolicyName", name), ("PolicyDocument", document)])
+    });
+    Ok((named.collect(), attached))
+}
+
+/// Expands the policy templates in one entry of `Policies`.
+fn expand_template(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
+    let mut documents = Vec::new();
+    for (name, parameters) in entry {
+        let actions = match name.as_str() {
+            "KMSDecryptPolicy" => "Decrypt",
+            "KMSEncryptPolicy" => "Encrypt",
+            "KMSEncryptPolicy_v2" => "Encrypt GenerateDataKey GenerateDataKeyWithoutPlaintext GenerateDataKeyPair GenerateDataKeyPairWithoutPlaintext",
+            _ if is_listed(OTHER_TEMPLATES, name) => continue,
+            _ => return Err(parameters.at.problem(format!("{name} is not a policy template that Keyrum knows; correct the name, or write out its statements"))),
+        };
+        parameters.check_fields("KeyId")?;
+        documents.push(allow(scope, actions, parameters.require("KeyId")?)?);
+    }
+    Ok(documents)
+}
+
+/// Returns a policy that allows KMS actions on a key ID in the stack's account and Region.
+fn allow(scope: Scope<'_>, actions: &str, key_id: &Node) -> Result<Node> {
+    let at = &key_id.at;
+    let actions = actions
+        .split(' ')
+        .map(|action| at.text(format!("kms:{action}")));
+    let statement = at.map([
+        ("Effect", at.text("Allow")),
+        ("Action", at.node(Value::List(actions.collect()))),
+        ("Resource", at.text(scope.key_arn(key_id.text()?))),
+    ]);
+    Ok(at.map([("Statement", at.node(Value::List(vec![statement])))]))
+}

@@ -1,0 +1,287 @@
+//! Finds the stacks of a template or a `cdk.out` directory, including nested stacks, and names their resources.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use keyrum_types::{AccountId, Region};
+use twox_hash::XxHash3_128;
+
+use super::document;
+use super::node::{Node, Position, Result, Value, is_listed};
+use super::overrides::Overrides;
+
+/// The number of templates and manifests that are read, which also ends a template that includes itself.
+const FILES_MAX: usize = 500;
+const SECTIONS: &str = "AWSTemplateFormatVersion Description Metadata Parameters Rules Mappings Conditions Transform Globals Hooks Resources Outputs";
+
+pub(super) const KEY: &str = "AWS::KMS::Key";
+pub(super) const REPLICA_KEY: &str = "AWS::KMS::ReplicaKey";
+pub(super) const ROLE: &str = "AWS::IAM::Role";
+pub(super) const USER: &str = "AWS::IAM::User";
+pub(super) const GROUP: &str = "AWS::IAM::Group";
+pub(super) const MANAGED_POLICY: &str = "AWS::IAM::ManagedPolicy";
+
+/// The name of a stack, and where it is deployed.
+#[derive(Clone)]
+pub(super) struct Target {
+    pub(super) name: String,
+    pub(super) account: AccountId,
+    pub(super) region: Region,
+    /// The stack's tags, which its resources inherit.
+    pub(super) tags: BTreeMap<String, String>,
+}
+
+pub(super) struct Stack {
+    pub(super) target: Target,
+    pub(super) template: Node,
+    pub(super) resources: BTreeMap<String, Resource>,
+    /// For a nested stack, the index of its parent and its logical ID there.
+    pub(super) parent: Option<(usize, String)>,
+}
+
+pub(super) struct Resource {
+    /// The index of the resource's stack.
+    pub(super) stack: usize,
+    pub(super) id: String,
+    pub(super) kind: String,
+    /// The definition, with `Type`, `Condition` and `Properties`.
+    pub(super) node: Node,
+    /// The index of the nested stack that the resource creates, if its template is a local file.
+    pub(super) child: Option<usize>,
+    /// Whether this is a role that SAM generates. Its properties are then those of the function.
+    pub(super) is_function_role: bool,
+}
+
+impl Target {
+    /// Returns the bytes from which a resource's generated ID or name is made. They are the same at every start.
+    pub(super) fn hash(&self, id: &str) -> u128 {
+        let Self {
+            account,
+            region,
+            name,
+            ..
+        } = self;
+        XxHash3_128::oneshot(format!("{account}/{region}/{name}/{id}").as_bytes())
+    }
+
+    /// Returns the unique ID of the IAM entity with this ARN.
+    pub(super) fn unique_id(&self, prefix: &str, arn: &str) -> String {
+        format!("{prefix}{:017X}", self.hash(arn) >> 60)
+    }
+
+    /// Returns a name in the form that CloudFormation generates, which fits IAM's 64 characters.
+    pub(super) fn generated_name(&self, id: &str) -> String {
+        let id_chars = 50 - self.name.len().min(25);
+        let name_chars = 50 - id.len().min(id_chars);
+        format!(
+            "{:.name_chars$}-{id:.id_chars$}-{:012X}",
+            self.name,
+            self.hash(id) >> 80
+        )
+    }
+}
+
+pub(super) struct Loader<'a> {
+    pub(super) overrides: &'a Overrides<'a>,
+    pub(super) stacks: Vec<Stack>,
+    pub(super) files: usize,
+}
+
+impl Loader<'_> {
+    fn read(&mut self, file: &Path, named_at: &Position) -> Result<Node> {
+        self.files += 1;
+        if self.files > FILES_MAX {
+            return Err(named_at.problem(format!(
+                "more than {FILES_MAX} files are included; check that no template includes itself"
+            )));
+        }
+        document::read(file, named_at)
+    }
+
+    /// Adds the stacks of a cloud assembly, which is the directory that `cdk synth` writes.
+    pub(super) fn add_assembly(
+        &mut self,
+        dir: &Path,
+        defaults: &Target,
+        named_at: &Position,
+    ) -> Result<()> {
+        let manifest = self.read(&dir.join("manifest.json"), named_at)?;
+        for (id, artifact) in manifest.require("artifacts")?.map()? {
+            let kind = artifact.require("type")?.text()?;
+            if kind == "cdk:cloud-assembly" {
+                let name = artifact.require("properties")?.require("directoryName")?;
+                self.add_assembly(&dir.join(name.text()?), defaults, &name.at)?;
+            } else if kind == "aws:cloudformation:stack" {
+                let file = artifact.require("properties")?.require("templateFile")?;
+                let template = self.read(&dir.join(file.text()?), &file.at)?;
+                self.add_stack(template, target_of(id, artifact, defaults)?, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a stack and its nested stacks, and returns its index.
+    pub(super) fn add_stack(
+        &mut self,
+        template: Node,
+        mut target: Target,
+        parent: Option<(usize, String)>,
+    ) -> Result<usize> {
+        check_sections(&template)?;
+        self.override_target(&mut target, &template.at, parent.is_some())?;
+        let index = self.stacks.len();
+        let resources = resources_of(&template, index)?;
+        let nested = resources.values().filter_map(|resource| {
+            Some((
+                resource.id.clone(),
+                local_template(resource)?,
+                resource.node.at.clone(),
+            ))
+        });
+        let nested: Vec<_> = nested.collect();
+        self.stacks.push(Stack {
+            target: target.clone(),
+            template,
+            resources,
+            parent,
+        });
+        for (id, file, at) in nested {
+            let name = format!("{}-{id}", target.name);
+            let template = self.read(&file, &at)?;
+            let child = self.add_stack(
+                template,
+                Target {
+                    name,
+                    ..target.clone()
+                },
+                Some((index, id.clone())),
+            )?;
+            let resource = self.stacks[index].resources.entry(id);
+            resource.and_modify(|resource| resource.child = Some(child));
+        }
+        Ok(index)
+    }
+
+    /// Applies the pseudo parameters that the user has set. A nested stack follows its parent.
+    fn override_target(&self, target: &mut Target, at: &Position, is_nested: bool) -> Result<()> {
+        if is_nested {
+            return Ok(());
+        }
+        let stack = target.name.clone();
+        let get = |name| self.overrides.get(&stack, name).map(|text| at.text(text));
+        if let Some(region) = get("AWS::Region") {
+            target.region = region.parse("a Region in --seed-parameter AWS::Region")?;
+        }
+        if let Some(account) = get("AWS::AccountId") {
+            target.account = account.parse("12 digits in --seed-parameter AWS::AccountId")?;
+        }
+        if let Some(name) = get("AWS::StackName") {
+            target.name = name.text()?.to_owned();
+        }
+        Ok(())
+    }
+}
+
+/// Reads the name, environment and tags of a stack in a manifest.
+fn target_of(id: &str, artifact: &Node, defaults: &Target) -> Result<Target> {
+    let (properties, environment) = (
+        artifact.require("properties")?,
+        artifact.require("environment")?,
+    );
+    let mut target = defaults.clone();
+    target.name = properties.text_of("stackName")?.unwrap_or(id).to_owned();
+    let form = "an environment such as aws://111122223333/us-east-1";
+    let parts = environment
+        .text()?
+        .trim_start_matches("aws://")
+        .split_once('/');
+    let (account, region) = parts.ok_or_else(|| environment.expected(form))?;
+    if account != "unknown-account" {
+        target.account = environment.at.text(account).parse(form)?;
+    }
+    if region != "unknown-region" {
+        target.region = environment.at.text(region).parse(form)?;
+    }
+    for (name, value) in properties.entries_of("tags")? {
+        target.tags.insert(name.clone(), value.text()?.to_owned());
+    }
+    Ok(target)
+}
+
+/// Rejects unknown sections, and macros, which can rewrite any resource.
+fn check_sections(template: &Node) -> Result<()> {
+    template.check_fields(SECTIONS)?;
+    for transform in template
+        .get("Transform")?
+        .map_or(&[][..], Node::one_or_many)
+    {
+        let name = transform.text().unwrap_or_default();
+        if !is_listed("AWS::Serverless-2016-10-31 AWS::LanguageExtensions", name)
+            && !name.starts_with("AWS::SecretsManager-")
+        {
+            return Err(transform
+                .at
+                .problem(format!("Keyrum cannot run this transform; {USE_PROCESSED}")));
+        }
+    }
+    Ok(())
+}
+
+const USE_PROCESSED: &str =
+    "load the template that `aws cloudformation get-template --template-stage Processed` returns";
+
+/// Lists a template's resources, with the role that SAM generates for each function that may need one.
+fn resources_of(template: &Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
+    let mut resources = BTreeMap::new();
+    for (id, node) in template.entries_of("Resources")? {
+        if id.starts_with("Fn::") {
+            return Err(node
+                .at
+                .problem(format!("Keyrum cannot expand {id}; {USE_PROCESSED}")));
+        }
+        let kind = node.require("Type")?.text()?;
+        let mut add = |id: String, kind: &str, is_function_role| {
+            let (kind, node, child) = (kind.to_owned(), node.clone(), None);
+            resources.insert(
+                id.clone(),
+                Resource {
+                    stack,
+                    id,
+                    kind,
+                    node,
+                    child,
+                    is_function_role,
+                },
+            );
+        };
+        add(id.clone(), kind, false);
+        let role = node.find(&["Properties", "Role"]);
+        if kind == "AWS::Serverless::Function"
+            && role.is_none_or(|role| role.find(&["Fn::If"]).is_some())
+        {
+            // A resource of the template with this ID sorts later, and so replaces the generated role.
+            add(format!("{id}Role"), ROLE, true);
+        }
+    }
+    Ok(resources)
+}
+
+/// Returns the file of a nested stack, unless only a URL is known.
+fn local_template(resource: &Resource) -> Option<PathBuf> {
+    if !is_listed(
+        "AWS::CloudFormation::Stack AWS::Serverless::Application",
+        &resource.kind,
+    ) {
+        return None;
+    }
+    let places = [
+        ["Metadata", "aws:asset:path"],
+        ["Properties", "TemplateURL"],
+        ["Properties", "Location"],
+    ];
+    let path = places.iter().find_map(|place| resource.node.find(place))?;
+    match &path.value {
+        Value::Text(text) if !text.contains("://") => Some(path.at.file.with_file_name(text)),
+        _ => None,
+    }
+}

@@ -1,0 +1,329 @@
+//! Tests the translation of templates, without a cluster.
+
+use super::*;
+
+/// Translates a template or directory, and returns the report, seeds and policies as text, or else the error.
+fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
+    let parameters = parameters.iter().map(|text| text.split_once('=').unwrap());
+    let parameters: Vec<_> = parameters
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect();
+    let home = (
+        "111122223333".parse().unwrap(),
+        &"us-east-1".parse().unwrap(),
+    );
+    let (seeds, deployment) = match translate(path, text, home, &parameters) {
+        Ok(translated) => translated,
+        Err(Problem { at, text, .. }) => {
+            return format!("{}:{}: {text}", at.file.display(), at.line);
+        }
+    };
+    let mut text = deployment.report;
+    for (_, seed) in seeds {
+        let days = seed.rotation.map(|rotation| rotation.period.days());
+        text += &format!(
+            "{} {} {days:?} {:?}\n",
+            seed.spec, seed.usage, seed.settings.tags
+        );
+    }
+    for settings in deployment.final_settings {
+        text += &format!(
+            "{} enabled={} {}\n",
+            settings.region, settings.is_enabled, settings.policy
+        );
+    }
+    format!("{text}{:?}", deployment.identities).replace(['\\', '"'], "")
+}
+
+#[track_caller]
+fn check(template: &str, parameters: &[&str], expected: &[&str]) {
+    let text = describe(Path::new("app.yaml"), Some(template), parameters);
+    for part in expected {
+        assert!(text.contains(part), "{part} is not in:\n{text}");
+    }
+}
+
+/// Returns a template whose line 9 is a key with these properties.
+fn with_key(properties: &str) -> String {
+    format!(
+        "Parameters:
+  Stage: {{Type: String, Default: dev, AllowedValues: [dev, prod]}}
+  Names: {{Type: CommaDelimitedList, Default: 'a, b'}}
+  Required: {{Type: String}}
+Mappings: {{Ids: {{dev: {{Account: 012345678901}}}}}}
+Conditions: {{IsProd: !Equals [!Ref Stage, prod], Either: !Or [!Equals [!Ref Required, x], !Not [!Condition IsProd]], Loop: !Not [!Condition Loop]}}
+Resources:
+  Bucket: {{Type: AWS::S3::Bucket, Properties: {{BucketName: !GetAZs ''}}}}
+  Key: {{Type: AWS::KMS::Key, Properties: {{{properties}}}}}"
+    )
+}
+
+/// Catches a function that returns a wrong value, and an unknown value or function that passes.
+#[test]
+fn functions_give_their_value_or_say_what_is_missing() {
+    for (value, parameter, expected) in [
+        (
+            "!Sub '${Stage}-${AWS::Region}-${!Literal}'",
+            None,
+            "dev-us-east-1-${Literal}",
+        ),
+        (
+            "!Sub ['${A}/${AWS::StackName}', {A: !Ref Stage}]",
+            Some("app:Stage=prod"),
+            "prod/app",
+        ),
+        ("{'Fn::Join': ['+', {Ref: Names}]}", None, "(T, a+b)"),
+        (
+            "!Select [4, !Split [':', !GetAtt Key.Arn]]",
+            None,
+            "(T, 111122223333)",
+        ),
+        (
+            "!FindInMap [Ids, !Ref Stage, Account]",
+            None,
+            "(T, 012345678901)",
+        ),
+        ("!If [Either, one, two]", None, "(T, one)"),
+        (
+            "!If [Either, one, two]",
+            Some("Stage=prod"),
+            "app.yaml:6: Required is a parameter without a default",
+        ),
+        (
+            "!Ref Stage",
+            Some("Stage=test"),
+            "app.yaml:2: the parameter Stage must be one of dev, prod",
+        ),
+        (
+            "!Ref Stage",
+            Some("Stag=prod"),
+            "--seed-parameter Stag is not a parameter",
+        ),
+        (
+            "!Ref Bucket",
+            None,
+            "supply it with --seed-parameter 'Bucket=VALUE'",
+        ),
+        (
+            "!GetAtt [Bucket, Arn]",
+            Some("Bucket.Arn=given"),
+            "(T, given)",
+        ),
+        (
+            "!ImportValue Shared",
+            None,
+            "app.yaml:9: Shared is not exported",
+        ),
+        (
+            "!Sub '{{resolve:ssm:/${Stage}}}'",
+            None,
+            "--seed-parameter 'ssm:/dev=VALUE'",
+        ),
+        (
+            "!Cidr [a, 1, 2]",
+            None,
+            "app.yaml:9: Keyrum cannot evaluate Fn::Cidr",
+        ),
+        ("!If [Loop, a, b]", None, "refers to itself"),
+    ] {
+        let template = with_key(&format!(
+            "Tags: [{{Key: T, Value: {value}}}, !Ref AWS::NoValue]"
+        ));
+        check(&template, parameter.as_slice(), &[expected]);
+    }
+}
+
+/// Catches a property that is dropped, and a misspelled one that is ignored.
+#[test]
+fn key_properties_apply_or_are_rejected() {
+    for (properties, expected) in [
+        (
+            "KeySpec: HMAC_256, KeyUsage: GENERATE_VERIFY_MAC",
+            "HMAC_256 GENERATE_VERIFY_MAC",
+        ),
+        (
+            "EnableKeyRotation: True, RotationPeriodInDays: 90",
+            "Some(90)",
+        ),
+        ("Enabled: false", "enabled=false"),
+        ("MultiRegion: true", ":key/mrk-"),
+        ("", "skipped Bucket (AWS::S3::Bucket)"),
+        (
+            "KeySpec: HMAC_256",
+            "app.yaml:9: `KeyUsage` cannot be ENCRYPT_DECRYPT",
+        ),
+        ("KeyPolicies: {}", "app.yaml:9: `KeyPolicies` is unknown"),
+        ("Enabled: true, Enabled: false", "appears twice"),
+    ] {
+        check(&with_key(properties), &[], &[expected]);
+    }
+    check(
+        "Transform: Macro\nResources: {}",
+        &[],
+        &["app.yaml:1: Keyrum cannot run"],
+    );
+}
+
+/// Catches a placeholder that could change a decision, and a harmless reference that stops the load.
+#[test]
+fn placeholders_stand_only_where_they_decide_nothing() {
+    let condition = "Condition: {ArnLike: {'aws:SourceArn': !GetAtt Bucket.Arn}}, Resource: '*'";
+    for (principal, action, rest, is_harmless) in [
+        ("Service", "kms:*", condition, true),
+        ("AWS", "kms:*", condition, false),
+        ("AWS", "*", "Resource: !Sub '${Bucket.Arn}/*'", true),
+        (
+            "AWS",
+            "*",
+            "NotResource: !Sub 'arn:aws:s3:::${Bucket}'",
+            true,
+        ),
+        (
+            "AWS",
+            "*",
+            "Resource: !Sub 'arn:aws:kms:*:*:key/${Bucket}'",
+            false,
+        ),
+        ("AWS", "kms:*", "Resource: !Ref Bucket", false),
+    ] {
+        let name = if principal == "AWS" {
+            "'*'"
+        } else {
+            "s3.amazonaws.com"
+        };
+        let statement =
+            format!("Effect: Deny, Principal: {{{principal}: {name}}}, Action: '{action}', {rest}");
+        let expected = if is_harmless {
+            "cannot change a KMS decision: Bucket"
+        } else {
+            "app.yaml:9: Bucket"
+        };
+        check(
+            &with_key(&format!("KeyPolicy: {{Statement: [{{{statement}}}]}}")),
+            &[],
+            &[expected],
+        );
+    }
+}
+
+/// Catches a policy that does not reach its role or user, and an unknown policy that is ignored.
+#[test]
+fn policies_reach_their_holders() {
+    let template = "Transform: AWS::Serverless-2016-10-31
+Globals: {Function: {PermissionsBoundary: !Ref Boundary}}
+Resources:
+  Boundary: {Type: AWS::IAM::ManagedPolicy, Properties: {ManagedPolicyName: limit, PolicyDocument: &sign {Statement: {Effect: Allow, Action: kms:Sign, Resource: '*'}}}}
+  Fn:
+    Type: AWS::Serverless::Function
+    Properties: {Policies: [KMSDecryptPolicy: {KeyId: abc}, S3ReadPolicy: {BucketName: !Ref Other}, ViewOnlyAccess, AmazonS3FullAccess]}
+  Extra: {Type: AWS::IAM::Policy, Properties: {PolicyName: extra, PolicyDocument: *sign, Roles: [!Ref FnRole, outside], Groups: [!Ref Team]}}
+  Team: {Type: AWS::IAM::Group, Properties: {GroupName: team}}
+  Ada: {Type: AWS::IAM::User, Properties: {Groups: [team]}}";
+    let expected = [
+        "FnRole: arn:aws:iam::111122223333:role/app-FnRole-",
+        "[kms:Decrypt],Effect:Allow,Resource:arn:aws:kms:us-east-1:111122223333:key/abc",
+        "boundary_arn: Some(arn:aws:iam::111122223333:policy/limit)",
+        "arn:aws:iam::aws:policy/job-function/ViewOnlyAccess",
+        "allow nothing in Keyrum: AmazonS3FullAccess",
+        ", extra: ",
+        "{team@extra: ",
+        "skipped Extra (for outside, which no template defines)",
+    ];
+    check(template, &[], &expected);
+    check(
+        &template.replace("S3Read", "S4Read"),
+        &[],
+        &["app.yaml:7: S4ReadPolicy is not"],
+    );
+    let arn = "arn:aws:iam::111122223333:policy/shared";
+    let template = template.replace("!Ref Boundary", arn);
+    check(
+        &template,
+        &[],
+        &["app.yaml:2: no template defines the policy"],
+    );
+    let document =
+        format!("{arn}={{Statement: {{Effect: Deny, Action: kms:Verify, Resource: '*'}}}}");
+    check(&template, &[&document], &["kms:Verify"]);
+}
+
+/// Catches a value that does not pass between stacks, and a stack in the wrong Region or account.
+#[test]
+fn stacks_of_a_directory_share_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+    let stack = |name, region| {
+        format!(
+            "{name}: {{type: 'aws:cloudformation:stack', environment: 'aws://444455556666/{region}', properties: {{templateFile: {name}.json, tags: {{team: a}}}}}}"
+        )
+    };
+    let stacks = [
+        stack("A", "unknown-region"),
+        stack("B", "us-east-1"),
+        stack("C", "eu-west-1"),
+    ];
+    write(
+        "manifest.json",
+        &format!("artifacts: {{{}}}", stacks.join(", ")),
+    );
+    write(
+        "A.json",
+        "Resources: {Nested: {Type: AWS::CloudFormation::Stack, Properties: {TemplateURL: N.json, Parameters: {Key: !ImportValue B-key}}}}",
+    );
+    write(
+        "N.json",
+        "{Parameters: {Key: {Type: String}}, Resources: {Alias: {Type: AWS::KMS::Alias, Properties: {AliasName: alias/a, TargetKeyId: !Ref Key}}}}",
+    );
+    write("B.json", "Outputs: {Arn: {Value: !GetAtt Key.Arn, Export: {Name: !Sub '${AWS::StackName}-key'}}}
+Resources:
+  Key: {Type: AWS::KMS::Key, Properties: {MultiRegion: true}}
+  Writer: {Type: Custom::CrossRegionExportWriter, Properties: {WriterProps: {exports: {/arn: !GetAtt Key.Arn}}}}");
+    for (primary, expected) in [
+        (
+            "!GetAtt Reader./arn",
+            "Replica: arn:aws:kms:eu-west-1:444455556666:key/mrk-",
+        ),
+        (
+            "!GetStackOutput {StackName: B, OutputName: Arn, Region: us-east-1}",
+            "arn:aws:kms:us-east-1:444455556666:alias/a",
+        ),
+        ("!GetAtt Reader./arn", "[(team, a)]"),
+        ("!ImportValue B-key", "C.json:1: B-key is not exported"),
+    ] {
+        write(
+            "C.json",
+            &format!(
+                "Resources: {{Reader: {{Type: Custom::CrossRegionExportReader}}, Replica: {{Type: AWS::KMS::ReplicaKey, Properties: {{PrimaryKeyArn: {primary}}}}}}}"
+            ),
+        );
+        let text = describe(dir.path(), None, &[]);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+/// Catches a small template that exhausts memory, time or the stack.
+#[test]
+fn expansion_is_bounded() {
+    let anchors = (1..40).map(|n| format!("  a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1));
+    check(
+        &format!(
+            "Metadata:\n  a0: &a0 {}\n{}",
+            "x".repeat(999),
+            String::from_iter(anchors)
+        ),
+        &[],
+        &["too large once its YAML anchors"],
+    );
+    check(
+        &format!("Resources: {}{}", "[".repeat(99), "]".repeat(99)),
+        &[],
+        &["nested too deeply"],
+    );
+    let double = |inner, _| format!("!Sub ['${{A}}${{A}}', {{A: {inner}}}]");
+    let text = (0..25).fold("x".repeat(999), double);
+    check(
+        &with_key(&format!("Description: {text}")),
+        &[],
+        &["too large once its functions"],
+    );
+}
