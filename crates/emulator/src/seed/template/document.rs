@@ -65,6 +65,11 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
     Ok(())
 }
 
+/// Parses JSON that is a template's text value or an override. An error has the position `at`.
+pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
+    parse(&at.file, text).map_err(|problem| at.problem(problem.text))
+}
+
 pub(super) fn parse(file: &Path, text: &str) -> Result<Node> {
     check_size(file, text.len())?;
     let start = position(file, 1);

@@ -15,7 +15,7 @@ use super::policy::to_json;
 use super::stacks::Stack;
 
 /// How deeply values and references may nest, which also ends a circular reference.
-const DEPTH_MAX: usize = 100;
+const DEPTH_MAX: usize = 50;
 /// The size of all intermediate results together, counted as for a file's anchors.
 const RESULT_BYTES_MAX: usize = 64 << 20;
 

@@ -1,10 +1,7 @@
 //! Converts evaluated policies to JSON, and decides where a placeholder may replace an unknown value.
 //!
-//! Keyrum decides requests of users and roles to KMS, STS and IAM. An unknown value cannot change such a decision in:
-//!
-//! - a statement whose actions all belong to other services;
-//! - a statement whose principals are all services or identity providers, which never call Keyrum;
-//! - a `Resource` or `NotResource` entry that is known to be an ARN of another service.
+//! Keyrum decides requests to KMS, STS and IAM. An unknown value cannot change such a decision in a statement whose
+//! actions all belong to other services, or as a `Resource` or `NotResource` that is known to be another service's ARN.
 
 use std::collections::BTreeSet;
 
@@ -35,9 +32,7 @@ pub(super) fn policy_text(
     placeholders: &mut BTreeSet<String>,
 ) -> Result<String> {
     let mut policy = match &node.value {
-        Value::Text(text) => {
-            document::parse(&node.at.file, text).map_err(|problem| node.at.problem(problem.text))?
-        }
+        Value::Text(text) => document::parse_value(text, &node.at)?,
         _ => node.clone(),
     };
     if let Value::Map(fields) = &mut policy.value
@@ -87,9 +82,6 @@ fn fill_statement(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
                 let test = field.at.map([("keyrum:Placeholder", replace(unknown))]);
                 *field = field.at.map([("StringEquals", test)]);
             }
-            "Principal" if never_applies => {
-                *field = field.at.map([("Federated", replace(unknown))])
-            }
             "Resource" | "NotResource" => {
                 for entry in one_or_many_mut(field) {
                     if let Value::Unknown(problem) = &entry.value
@@ -113,15 +105,7 @@ fn never_applies(statement: &Node) -> bool {
                 .is_some_and(|(service, _)| is_other_service(service))
     };
     let actions = statement.find(&["Action"]).map(Node::one_or_many);
-    let principals = statement
-        .find(&["Principal"])
-        .and_then(|principal| principal.map().ok());
     actions.is_some_and(|actions| actions.iter().all(is_other_action))
-        || principals.is_some_and(|kinds| {
-            kinds
-                .keys()
-                .all(|kind| is_listed("Service Federated", kind))
-        })
 }
 
 fn is_other_services_arn(unknown: &Problem) -> bool {

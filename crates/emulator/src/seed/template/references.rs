@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use keyrum_types::KeyId;
 
+use super::document;
 use super::functions::Scope;
 use super::node::{Node, Position, Result, Value};
 use super::stacks::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, Resource, USER};
@@ -174,6 +175,10 @@ impl<'a> Scope<'a> {
         at: &Position,
     ) -> Result<Node> {
         if let Some(text) = self.supplied(name) {
+            // The attribute of CDK's CfnJson is a mapping.
+            if text.starts_with('{') {
+                return document::parse_value(text, at);
+            }
             return Ok(at.text(text));
         }
         if let (Some(child), Some(output)) = (resource.child, attribute.strip_prefix("Outputs.")) {
@@ -193,8 +198,9 @@ impl<'a> Scope<'a> {
                 }
             }
         }
-        // A resource's own ARN names its service, even if the rest is unknown.
+        // A resource's own ARN names its service, even if the rest is unknown. A custom resource can return any ARN.
         let prefix = match resource.kind.split("::").collect::<Vec<_>>()[..] {
+            ["AWS", "CloudFormation", _] => String::new(),
             ["AWS", service, kind] if attribute == "Arn" || attribute == format!("{kind}Arn") => {
                 format!(
                     "arn:{}:{}:",

@@ -168,38 +168,25 @@ fn key_properties_apply_or_are_rejected() {
 #[test]
 fn placeholders_stand_only_where_they_decide_nothing() {
     let condition = "Condition: {ArnLike: {'aws:SourceArn': !GetAtt Bucket.Arn}}, Resource: '*'";
-    for (principal, action, rest, is_harmless) in [
-        ("Service", "kms:*", condition, true),
-        ("AWS", "kms:*", condition, false),
-        ("AWS", "*", "Resource: !Sub '${Bucket.Arn}/*'", true),
-        (
-            "AWS",
-            "*",
-            "NotResource: !Sub 'arn:aws:s3:::${Bucket}'",
-            true,
-        ),
-        (
-            "AWS",
-            "*",
-            "Resource: !Sub 'arn:aws:kms:*:*:key/${Bucket}'",
-            false,
-        ),
-        ("AWS", "kms:*", "Resource: !Ref Bucket", false),
+    for (action, rest, is_harmless) in [
+        ("s3:*", condition, true),
+        ("kms:*", condition, false),
+        ("*", "Resource: !Sub '${Bucket.Arn}/*'", true),
+        ("*", "NotResource: !Sub 'arn:aws:s3:::${Bucket}'", true),
+        ("*", "Resource: !Sub 'arn:aws:kms:*:*:key/${Bucket}'", false),
+        ("kms:*", "Resource: !Ref Bucket", false),
     ] {
-        let name = if principal == "AWS" {
-            "'*'"
-        } else {
-            "s3.amazonaws.com"
-        };
-        let statement =
-            format!("Effect: Deny, Principal: {{{principal}: {name}}}, Action: '{action}', {rest}");
+        let document = format!("Statement: [{{Effect: Deny, Action: '{action}', {rest}}}]");
+        let policy = format!(
+            "Type: AWS::IAM::ManagedPolicy, Properties: {{PolicyDocument: {{{document}}}}}"
+        );
         let expected = if is_harmless {
             "cannot change a KMS decision: Bucket"
         } else {
-            "app.yaml:9: Bucket"
+            "app.yaml:10: Bucket"
         };
         check(
-            &with_key(&format!("KeyPolicy: {{Statement: [{{{statement}}}]}}")),
+            &format!("{}\n  Policy: {{{policy}}}", with_key("")),
             &[],
             &[expected],
         );
