@@ -17,4 +17,5 @@ mod read_modes;
 mod request_quotas;
 mod seed;
 mod sts;
+mod templates;
 mod test_account;

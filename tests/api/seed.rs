@@ -76,7 +76,7 @@ async fn start(data: &Path, seed: &Path) -> Dev {
 }
 
 /// Stops `keyrum dev` with SIGINT, as Ctrl-C does, and waits for it to exit.
-async fn stop(mut dev: Dev) {
+pub(super) async fn stop(mut dev: Dev) {
     let pid = dev.pid().to_string();
     let sent = Command::new("kill").args(["-INT", &pid]).status().unwrap();
     assert!(sent.success());
