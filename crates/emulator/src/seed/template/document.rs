@@ -18,19 +18,21 @@ const DEPTH_MAX: usize = 64;
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 pub(super) const VALUE_BYTES: usize = 64;
 
-/// Returns whether a text is a template, judging by the top-level fields before any syntax error.
+/// Returns whether a text is a template, also if it has a syntax error.
 pub(in crate::seed) fn is_template(text: &str) -> bool {
     const MARKERS: [&str; 2] = ["Resources", "AWSTemplateFormatVersion"];
     if !MARKERS.iter().any(|marker| text.contains(marker)) {
         return false;
     }
-    let (mut depth, mut has_marker) = (0, false);
+    let (mut depth, mut has_marker) = (0, text.contains("AWS::"));
     for (event, _) in Parser::new_from_str(text).map_while(|event| event.ok()) {
         match event {
             Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
             Event::MappingEnd | Event::SequenceEnd => depth -= 1,
-            // A local-kms file may have any other fields.
-            Event::Scalar(name, ..) if depth == 1 && name == "Keys" => return false,
+            // A local-kms file may have any other fields, and a description any text.
+            Event::Scalar(name, ..) if depth == 1 && name.eq_ignore_ascii_case("keys") => {
+                return false;
+            }
             Event::Scalar(name, ..) if depth == 1 => has_marker |= MARKERS.contains(&&*name),
             _ => {}
         }
