@@ -17,10 +17,11 @@ key.grantEncryptDecrypt(handler);
 
 const standby = new Stack(app, 'Standby', { env: { region: 'eu-west-1' }, crossRegionReferences: true });
 const toIam = new iam.PolicyStatement({ actions: ['kms:*'], resources: ['*'], principals: [new iam.AccountRootPrincipal()] });
-new kms.CfnReplicaKey(standby, 'Replica', {
+const replica = new kms.CfnReplicaKey(standby, 'Replica', {
   primaryKeyArn: key.keyArn,
   keyPolicy: new iam.PolicyDocument({ statements: [toIam] }),
 });
+new kms.CfnAlias(standby, 'Alias', { aliasName: 'alias/orders', targetKeyId: replica.ref });
 
 if (app.node.tryGetContext('fix')) {
   const replicaArn = main.formatArn({ service: 'kms', region: 'eu-west-1', resource: 'key', resourceName: key.keyId });
