@@ -58,10 +58,20 @@ Resources:
     )
 }
 
-/// Catches a function that returns a wrong value, and an unknown value or function that passes.
+/// Checks the outcome of each case: a tag's value, an override and a part of the result.
+fn check_values(cases: &[(&str, Option<&str>, &str)]) {
+    for (value, parameter, expected) in cases {
+        let template = with_key(&format!(
+            "Tags: [{{Key: T, Value: {value}}}, !Ref AWS::NoValue]"
+        ));
+        check(&template, parameter.as_slice(), &[expected]);
+    }
+}
+
+/// Catches a function that returns a wrong value.
 #[test]
-fn functions_give_their_value_or_say_what_is_missing() {
-    for (value, parameter, expected) in [
+fn functions_give_their_value() {
+    check_values(&[
         (
             "!Sub '${Stage}-${AWS::Region}-${!Literal}'",
             None,
@@ -84,6 +94,13 @@ fn functions_give_their_value_or_say_what_is_missing() {
             "(T, 012345678901)",
         ),
         ("!If [Either, one, two]", None, "(T, one)"),
+    ]);
+}
+
+/// Catches an unknown value or function that passes, and an error that does not say how to supply the value.
+#[test]
+fn missing_values_must_be_supplied() {
+    check_values(&[
         (
             "!If [Either, one, two]",
             Some("Stage=prod"),
@@ -125,12 +142,7 @@ fn functions_give_their_value_or_say_what_is_missing() {
             "app.yaml:9: Keyrum cannot evaluate Fn::Cidr",
         ),
         ("!If [Loop, a, b]", None, "refers to itself"),
-    ] {
-        let template = with_key(&format!(
-            "Tags: [{{Key: T, Value: {value}}}, !Ref AWS::NoValue]"
-        ));
-        check(&template, parameter.as_slice(), &[expected]);
-    }
+    ]);
 }
 
 /// Catches a property that is dropped, and a misspelled one that is ignored.
