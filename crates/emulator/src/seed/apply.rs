@@ -106,6 +106,12 @@ impl SeedFile {
         Ok(summary + &installed)
     }
 
+    /// Returns whether the cluster may run after `apply` has failed. A template's keys get their policies last, and would
+    /// allow too much until then.
+    pub fn can_be_incomplete(&self) -> bool {
+        self.deployment.is_none()
+    }
+
     /// Creates the missing keys, aliases and replicas.
     async fn apply_keys(
         &self,

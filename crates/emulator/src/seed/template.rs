@@ -16,8 +16,8 @@ pub(super) use document::is_template;
 use functions::Evaluator;
 pub(super) use install::Deployment;
 use keyrum_service::KeySeed;
-use node::Result;
 pub(super) use node::{Position, Problem};
+use node::{Result, is_listed};
 use overrides::Overrides;
 use report::Report;
 use resource::Evaluated;
@@ -130,6 +130,21 @@ pub(super) fn translate(
     ))
 }
 
+/// The IAM resource types that give and take no permissions in a test.
+const SKIPPED_IAM_TYPES: &str = "AccessKey InstanceProfile OIDCProvider SAMLProvider ServerCertificate ServiceLinkedRole VirtualMFADevice";
+
+/// The skipped types that may hold policies: service control policies, and nested stacks that are not local files.
+const UNCHECKED_TYPES: &str = "AWS::Organizations::Policy AWS::CloudFormation::Stack AWS::CloudFormation::StackSet AWS::Serverless::Application";
+
+/// Returns whether a type that Keyrum does not load belongs to KMS or IAM, and might therefore change a decision.
+fn is_unknown_type(kind: &str) -> bool {
+    let is_skipped = kind
+        .strip_prefix("AWS::IAM::")
+        .is_some_and(|name| is_listed(SKIPPED_IAM_TYPES, name));
+    let kind = kind.to_ascii_uppercase();
+    !is_skipped && (kind.starts_with("AWS::KMS::") || kind.starts_with("AWS::IAM::"))
+}
+
 /// Evaluates the resources that Keyrum loads, and reports the others.
 fn evaluate_resources<'a>(
     evaluator: &'a Evaluator<'a>,
@@ -149,12 +164,16 @@ fn evaluate_resources<'a>(
         {
             let kind = &resource.kind;
             match TYPES.iter().find(|(known, _)| known == kind) {
-                None if kind.to_ascii_uppercase().starts_with("AWS::KMS::") => {
+                None if is_unknown_type(kind) => {
                     return Err(resource
                         .node
                         .at
                         .problem(format!("{kind} is not a resource type that Keyrum knows")));
                 }
+                None if is_listed(UNCHECKED_TYPES, kind) => report.skip(
+                    resource,
+                    &format!("{kind}; WARNING: it could deny what Keyrum allows"),
+                ),
                 None => report.skip(resource, kind),
                 Some(_) if !scope.is_deployed(&resource.node)? => {
                     report.skip(resource, "the condition is false")

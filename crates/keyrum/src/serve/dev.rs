@@ -431,8 +431,8 @@ impl InitialContents {
                     let nodes = services.iter().map(|(region, node)| (region.clone(), node));
                     let nodes = nodes.collect();
                     let summary = seeds.apply(&nodes, contents.waits_for_replicas).await;
-                    let summary = summary
-                        .or_else(|error| ignore_seed_error(error, contents.ignores_invalid_seed))?;
+                    let is_ignored = contents.ignores_invalid_seed && seeds.can_be_incomplete();
+                    let summary = summary.or_else(|error| ignore_seed_error(error, is_ignored))?;
                     print_status(contents.runs_command, &summary);
                 }
                 Ok(())

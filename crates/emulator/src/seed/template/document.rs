@@ -146,7 +146,13 @@ impl Builder<'_> {
             }
             Event::Scalar(text, ScalarStyle::Plain, _, None) => match &**text {
                 "" | "~" | "null" | "Null" | "NULL" => Value::Null,
-                "True" | "TRUE" | "False" | "FALSE" => Value::Text(text.to_lowercase()),
+                // CloudFormation reads YAML 1.1.
+                "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => {
+                    Value::Text("true".to_owned())
+                }
+                "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => {
+                    Value::Text("false".to_owned())
+                }
                 _ => Value::Text(text.to_string()),
             },
             Event::Scalar(text, ..) => Value::Text(text.to_string()),

@@ -232,19 +232,29 @@ impl Translation<'_> {
         Ok(group)
     }
 
-    /// Returns a holder's policies. Reports a holder that the templates do not define, and that is therefore not loaded.
+    /// Returns a holder's policies. A holder that the templates do not define is reported as skipped, or is an error if it
+    /// `may_lose_access` through this resource.
     fn holder(
         &mut self,
         item: &Evaluated<'_>,
         kind: &'static str,
-        name: &Node,
+        node: &Node,
+        may_lose_access: bool,
     ) -> Result<Option<&mut Permissions>> {
-        let name = name.text()?;
+        let name = node.text()?;
+        if name.contains(':') {
+            return Err(node.expected("a name, as from Ref, and not an ARN"));
+        }
         let permissions = self.holders.get_mut(&holder_name(item, kind, name));
         match permissions {
             Some(_) => self
                 .report
                 .load(item.resource, &format!("applies to {name}")),
+            None if may_lose_access => {
+                return Err(node.at.problem(format!(
+                    "no template defines {name}, so a Deny for it would be lost; define it in the template, or remove it here"
+                )));
+            }
             None => self.report.skip(
                 item.resource,
                 &format!("for {name}, which no template defines"),
@@ -256,7 +266,8 @@ impl Translation<'_> {
     fn add_members(&mut self, item: &Evaluated<'_>) -> Result<()> {
         let group = self.group(item, item.properties.require("GroupName")?)?;
         for user in item.properties.items_of("Users")? {
-            if let Some(permissions) = self.holder(item, USER, user)? {
+            let may_lose_access = true;
+            if let Some(permissions) = self.holder(item, USER, user, may_lose_access)? {
                 permissions.groups.push(group.clone());
             }
         }
@@ -268,7 +279,7 @@ impl Translation<'_> {
         let properties = &item.properties;
         let document =
             self.document(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
-        let mut has_holder = false;
+        let (may_deny, mut has_holder) = (super::policy::may_deny(document.text()), false);
         for (kind, one, several) in HOLDERS {
             for name in properties
                 .items_of(several)?
@@ -276,7 +287,7 @@ impl Translation<'_> {
                 .chain(properties.get(one)?)
             {
                 has_holder = true;
-                let Some(permissions) = self.holder(item, kind, name)? else {
+                let Some(permissions) = self.holder(item, kind, name, may_deny)? else {
                     continue;
                 };
                 if item.resource.kind == MANAGED_POLICY {

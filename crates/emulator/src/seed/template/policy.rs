@@ -51,6 +51,26 @@ pub(super) fn policy_text(
     Ok(text)
 }
 
+/// Returns whether a valid policy has a Deny that is not limited to the actions of other services.
+pub(super) fn may_deny(text: &str) -> bool {
+    let one_or_many = |value: &Json| {
+        value
+            .as_array()
+            .cloned()
+            .unwrap_or_else(|| vec![value.clone()])
+    };
+    let is_other = |action: &Json| {
+        action
+            .as_str()
+            .and_then(|action| action.split_once(':'))
+            .is_some_and(|(service, _)| is_other_service(service))
+    };
+    let policy: Json = serde_json::from_str(text).unwrap_or_default();
+    one_or_many(&policy["Statement"]).iter().any(|statement| {
+        statement["Effect"] != "Allow" && !one_or_many(&statement["Action"]).iter().all(is_other)
+    })
+}
+
 fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
     if !matches!(node.value, Value::List(_)) {
         return std::slice::from_mut(node);

@@ -157,6 +157,19 @@ impl<'a> Scope<'a> {
                 self.iam_name(resource)?.arn
             }
             (ROLE, "RoleId") | (MANAGED_POLICY, "PolicyId") => self.iam_name(resource)?.unique_id,
+            ("AWS::IAM::OIDCProvider", "" | "Arn")
+                if let Some(url) = self.property(resource, "Url")? =>
+            {
+                let (target, url) = (
+                    &self.stack.target,
+                    url.text()?.trim_start_matches("https://"),
+                );
+                format!(
+                    "arn:{}:iam::{}:oidc-provider/{url}",
+                    target.region.partition(),
+                    target.account
+                )
+            }
             _ if is_loaded => {
                 return Err(at.problem(format!(
                     "Keyrum does not know the attribute {attribute} of {kind}"

@@ -326,3 +326,58 @@ fn expansion_is_bounded() {
         &["too large once its functions"],
     );
 }
+
+/// Catches a Deny that is lost because its resource or its holder is skipped.
+#[test]
+fn a_skipped_resource_hides_no_deny() {
+    let deny = |action, role| {
+        format!(
+            "{{Type: AWS::IAM::Policy, Properties: {{PolicyName: p, Roles: ['{role}'], PolicyDocument: {{Statement: {{Effect: Deny, Action: '{action}', Resource: '*'}}}}}}}}"
+        )
+    };
+    for (resource, expected) in [
+        (
+            deny("kms:Encrypt", "outside"),
+            "a Deny for it would be lost",
+        ),
+        (deny("s3:*", "outside"), "skipped It (for outside"),
+        (
+            deny("s3:*", "arn:aws:iam::111122223333:role/app"),
+            "not an ARN",
+        ),
+        (
+            "{Type: AWS::IAM::Polcy}".to_owned(),
+            "not a resource type that Keyrum knows",
+        ),
+        (
+            "{Type: AWS::IAM::InstanceProfile}".to_owned(),
+            "skipped It (AWS::IAM::InstanceProfile)",
+        ),
+        (
+            "{Type: AWS::Organizations::Policy}".to_owned(),
+            "could deny what Keyrum allows",
+        ),
+    ] {
+        check(&format!("Resources:\n  It: {resource}"), &[], &[expected]);
+    }
+}
+
+/// Catches a role for GitHub Actions that needs a parameter, and a condition that misreads a Boolean of YAML 1.1.
+#[test]
+fn a_role_trusts_the_templates_provider() {
+    let template = "Parameters: {HasCi: {Type: String, Default: yes}}
+Conditions: {Ci: !Equals [!Ref HasCi, true]}
+Resources:
+  Provider: {Type: AWS::IAM::OIDCProvider, Properties: {Url: 'https://ci.example.com'}}
+  Role:
+    Type: AWS::IAM::Role
+    Condition: Ci
+    Properties:
+      AssumeRolePolicyDocument:
+        Statement: {Effect: Allow, Action: 'sts:AssumeRoleWithWebIdentity', Principal: {Federated: !Ref Provider}}";
+    check(
+        template,
+        &[],
+        &["arn:aws:iam::111122223333:oidc-provider/ci.example.com"],
+    );
+}
