@@ -151,11 +151,7 @@ async fn a_session_needs_a_role_that_trusts_the_service() {
             "assumed-role/strict/",
         ),
         (&["strict"], false, "aws:SourceArn"),
-        (
-            &["pipeline"],
-            false,
-            "trusts neither an AWS service nor its own account",
-        ),
+        (&["pipeline"], false, "trusts no AWS service"),
         (
             &["Func"],
             false,
@@ -308,6 +304,46 @@ async fn policies_and_explanations_see_the_service() {
         outcome(&as_sns.send(&dev.ready.endpoint).await.unwrap()),
         "AccessDenied"
     );
+}
+
+/// Catches a grant that its service cannot use or retire, because it is stored under the service's regional name.
+#[tokio::test]
+async fn a_service_uses_its_grant_for_the_source_that_it_names() {
+    let dev = small_cluster(&[]).await;
+    let (sns, topic) = ("sns.amazonaws.com", "arn:aws:sns:us-east-1:000000000000:t");
+    let key =
+        call_ok(&dev, DEFAULT_REGION, "CreateKey", json!({})).await["KeyMetadata"]["Arn"].clone();
+    let grant = json!({
+        "KeyId": key, "GranteeServicePrincipal": sns, "RetiringServicePrincipal": sns, "Operations": ["Encrypt"],
+        "Constraints": { "SourceArn": topic },
+    });
+    let grant = call_ok(&dev, DEFAULT_REGION, "CreateGrant", grant).await;
+    let encrypt = json!({ "KeyId": key, "Plaintext": "eA==" });
+    for (operation, body, source, expected) in [
+        ("Encrypt", &encrypt, topic, "ok"),
+        (
+            "Encrypt",
+            &encrypt,
+            "arn:aws:sns:us-east-1:000000000000:other",
+            "AccessDeniedException",
+        ),
+        (
+            "RetireGrant",
+            &json!({ "KeyId": key, "GrantId": grant["GrantId"] }),
+            topic,
+            "ok",
+        ),
+        ("Encrypt", &encrypt, topic, "AccessDeniedException"),
+    ] {
+        let request =
+            RawRequest::kms(operation, body.to_string()).header("x-keyrum-service-principal", sns);
+        let response = request
+            .header("x-keyrum-source-arn", source)
+            .send(&dev.ready.endpoint)
+            .await
+            .unwrap();
+        assert_eq!(outcome(&response), expected, "{operation} for {source}");
+    }
 }
 
 /// Catches a token or a header that gives access where strangers are kept out, at the endpoint or at a node's own port.

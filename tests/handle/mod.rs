@@ -107,6 +107,10 @@ async fn a_role_calls_through_a_service() {
         "tests",
     );
     // The policy of an AWS managed key allows the account's principals only through its service.
+    RawRequest::kms("DescribeKey", r#"{"KeyId":"alias/aws/rds"}"#)
+        .send(url)
+        .await
+        .unwrap();
     let request = RawRequest::kms("Encrypt", r#"{"KeyId":"alias/aws/rds","Plaintext":"eA=="}"#);
     for (call, status) in [
         (ServiceCall::via("rds"), 200),

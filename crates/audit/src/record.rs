@@ -168,7 +168,9 @@ impl Record<'_> {
         line.text(self.name).literal(br#","awsRegion":""#);
         line.raw(self.region.as_str().as_bytes());
         let by_service = match &self.actor {
-            Actor::Caller(caller) => !caller.invoked_by.is_empty(),
+            Actor::Caller(caller) => {
+                !caller.invoked_by.is_empty() || !caller.arn.starts_with("arn:")
+            }
             Actor::Region(_) => true,
         };
         let or_placeholder = |text| match (by_service, text) {

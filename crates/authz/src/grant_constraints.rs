@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_types::{AccountId, GrantOperation};
+use keyrum_types::{AccountId, GrantOperation, Region};
 
 use crate::principal::{NamedPrincipal, PrincipalMatch, partition_of};
 use crate::request::{PrincipalKind, Requester};
@@ -19,6 +19,16 @@ pub struct Constraints<'g> {
     pub context_subset: Option<&'g BTreeMap<String, String>>,
     /// The ARN of the resource on whose behalf a service must make the request.
     pub source_arn: Option<&'g str>,
+}
+
+/// Returns a service principal in the regional form in which a grant stores it, such as `sns.us-east-1.amazonaws.com`.
+pub fn regional_service_name(region: &Region, name: &str) -> String {
+    match name.split_once('.') {
+        Some((service, domain @ ("amazonaws.com" | "amazonaws.com.cn"))) => {
+            format!("{service}.{region}.{domain}")
+        }
+        _ => name.to_owned(),
+    }
 }
 
 /// Returns how `requester` matches a grant's principal, which is an ARN or a unique ID, possibly that of a session.

@@ -47,7 +47,7 @@ pub use evidence::{
 };
 pub use grant_constraints::{
     Constraints, allows_child_grant, at_least_as_strict, checks_encryption_context,
-    constraints_met, match_grant_principal,
+    constraints_met, match_grant_principal, regional_service_name,
 };
 pub use legacy_validation::check_policy;
 pub use managed::{VIA_SERVICE, managed_key_allows, managed_key_policy};

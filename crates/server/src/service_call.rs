@@ -88,7 +88,7 @@ impl<'a> ServiceCall<'a> {
         }
         let has_service = self.via.or(self.principal).is_some();
         if has_service {
-            caller.details.source_ip = Some(AWS_ADDRESS.into());
+            (caller.details.source_ip, caller.details.secure) = (Some(AWS_ADDRESS.into()), true);
         }
         if let Some(arn) = self.source_arn {
             if !has_service {

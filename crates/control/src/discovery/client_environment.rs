@@ -48,6 +48,16 @@ impl ClientEnvironment {
         self
     }
 
+    /// Returns a warning if the environment selects a web identity that AWS clients will not use. The identity is not
+    /// kept like other credentials, because on a build machine it is that machine's real one.
+    pub fn warning(&self) -> Option<&'static str> {
+        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        (self.session.is_none() && is_set("AWS_WEB_IDENTITY_TOKEN_FILE")).then_some(
+            "warning: AWS clients prefer access keys to AWS_WEB_IDENTITY_TOKEN_FILE, and will not use that role; to test \
+             it, unset AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY afterwards",
+        )
+    }
+
     /// Sets the [variables](Self::variables) on `command`.
     pub fn apply_to(&self, command: &mut Command) {
         for (name, value) in self.variables() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_endpoint::api_faults::{can_name_key, operation_named};
+use keyrum_endpoint::api_faults::{can_name_key, operation_named, operations_selected_by};
 use keyrum_types::{AliasName, ManagedService, Region};
 use keyrum_xks::KeyStoreFault;
 use tokio::time::timeout;
@@ -26,6 +26,9 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
             operations,
             ..
         } => {
+            if let Some(warning) = iam_elsewhere(injector, operations, region.as_ref()) {
+                return Some(warning);
+            }
             let key = key.clone()?;
             let has_no_key =
                 |name: &&String| operation_named(name).is_ok_and(|known| !can_name_key(known));
@@ -54,6 +57,26 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
     let place = region.map_or("any Region", Region::as_str);
     Some(format!(
         "{key} matches no key in {place}, so the fault has no effect yet; check the name, or create the key first"
+    ))
+}
+
+/// Returns a warning if a fault selects IAM operations in a Region that does not serve IAM.
+fn iam_elsewhere(
+    injector: &FaultInjector,
+    operations: &[String],
+    region: Option<&Region>,
+) -> Option<String> {
+    let first = injector
+        .cluster
+        .order
+        .first()
+        .filter(|first| region.is_some_and(|region| region != *first))?;
+    let is_iam = |selector: &&String| {
+        operations_selected_by(selector).is_ok_and(|all| all.iter().all(|one| one.service == "iam"))
+    };
+    let selector = operations.iter().find(is_iam)?;
+    Some(format!(
+        "{first} serves all IAM requests, so the fault never affects {selector}; omit the Region"
     ))
 }
 

@@ -55,6 +55,7 @@ pub(super) fn message(code: &str, operation: &str, names: &KeyAndCallerNames) ->
         ("ThrottlingException", ..) => ApiError::throttled().message.into_owned(),
         _ => match code {
             "Throttling" => "Rate exceeded",
+"IDPCommunicationError" => "The identity provider could not be reached.",
 "UnrecognizedClientException" | "InvalidClientTokenId" => "The security token included in the request is invalid.",
             "ExpiredTokenException" | "ExpiredToken" => "The security token included in the request is expired",
             "KMSInternalException" => {

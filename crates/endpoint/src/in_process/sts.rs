@@ -12,7 +12,7 @@ use keyrum_server::http::IncomingRequest;
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::sts::{self, Action};
-use keyrum_service::Applicant;
+use keyrum_service::{Applicant, AssumeRoleInput};
 
 use super::Endpoint;
 use crate::failover::Attempt;
@@ -101,9 +101,17 @@ impl Endpoint {
         claim: Option<&SignatureClaim<'_>>,
     ) -> Result<sts::StsResponse, ApiError> {
         chosen.cross_link_to_node(request).await?;
-        let context = self
+        let mut context = self
             .authenticate(request, claim, chosen, self.settings.consistency)
             .await?;
+        // Creating a session is part of a test's set-up, which no lag or propagation delay may fail.
+        if let Action::AssumeRole(AssumeRoleInput {
+            applicant: Applicant::TrustedService(_),
+            ..
+        }) = action
+        {
+            context.mode = ReadMode::Linearizable;
+        }
         let node = &chosen.node;
         let audit_request = action.for_audit();
         let role = match &action {

@@ -24,6 +24,9 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
             output::print_best_effort("false\n");
         }
     })?;
+    environment
+        .warning()
+        .inspect(|warning| output::print_stderr(warning));
     for (name, value) in environment.variables() {
         let value = value.map(|value| value.into_string()).transpose();
         let value = value

@@ -227,7 +227,11 @@ fn service_account(state: &keyrum_state::State, question: &Question) -> Result<A
     let in_request = ["KeyId", "SourceKeyId"]
         .iter()
         .find_map(|member| question.request.get(*member)?.as_str());
-    let key = question.key.as_deref().or(in_request).unwrap_or_default();
+    let Some(key) = question.key.as_deref().or(in_request) else {
+        return Err(
+            "a service can be allowed only by a key's policy or grants; specify a key".to_owned(),
+        );
+    };
     if let Some(account) = key
         .split(':')
         .nth(4)

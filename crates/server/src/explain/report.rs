@@ -222,7 +222,13 @@ impl ExplanationContext<'_> {
         let identity_policy = format!("an identity policy for {principal} that {permission}");
         let key_policy_or_grant =
             format!("a key policy statement or a grant that allows this action for {principal}");
-        let is_cross_account = key.is_some_and(|key| key.account != self.caller.account);
+        let is_service = self.caller.is_service();
+        let is_cross_account =
+            !is_service && key.is_some_and(|key| key.account != self.caller.account);
+        let mut aliases = key
+            .into_iter()
+            .flat_map(|key| self.state.aliases_of(key.reference(), None));
+        let is_aws_managed = aliases.any(|(alias, _)| alias.as_str().starts_with("alias/aws/"));
         // Choose the main suggestion. For an explicit Deny it is the only one, because no Allow could help.
         let main_advice = match reason {
             DeniedReason::DeniedByIdentityPolicy
@@ -230,6 +236,12 @@ impl ExplanationContext<'_> {
             | DeniedReason::DeniedBySessionPolicy
             | DeniedReason::DeniedByPermissionsBoundary => {
                 return vec![self.explicit_deny_advice(evidence)];
+            }
+            DeniedReason::NoResourceBasedPolicy if is_service && is_aws_managed => {
+                format!("The policy of an AWS managed key cannot be changed. Use a customer managed key with {key_policy_or_grant}.")
+            }
+            DeniedReason::NoIdentityBasedPolicy if is_service => {
+                "A service principal has no identity policies, so it cannot call this operation. Call it as a role.".to_owned()
             }
             DeniedReason::NoIdentityBasedPolicy if key.is_some() && !is_cross_account => {
                 format!("Add {identity_policy}. Alternatively, add {key_policy_or_grant}.")
@@ -360,7 +372,9 @@ impl ExplanationContext<'_> {
                     self.state.has(Feature::CorrectedEvaluation),
                 ) != PrincipalMatch::NoMatch
             }
-            GrantPrincipal::Service(_) => false,
+            GrantPrincipal::Service(name) => {
+                keyrum_authz::regional_service_name(self.state.region(), &self.caller.arn) == *name
+            }
         });
         // Skip a grant that did match. The request is then cross-account, and lacks only the permission of the caller's
         // own account.

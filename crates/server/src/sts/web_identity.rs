@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -65,7 +66,7 @@ impl WebIdentity {
         let (Some(issuer), Some(_), Some(expires), false) = (
             token["iss"].as_str(),
             token["sub"].as_str(),
-            token["exp"].as_u64(),
+            seconds(&token["exp"]),
             texts(&token["aud"]).is_empty(),
         ) else {
             return Err(StsError::InvalidToken(
@@ -84,7 +85,7 @@ impl WebIdentity {
         Ok(WebIdentityClaims {
             provider: provider.to_owned(),
             values,
-            not_before: token["nbf"].as_u64().unwrap_or(0),
+            not_before: seconds(&token["nbf"]).unwrap_or(0),
             expires,
         })
     }
@@ -102,6 +103,11 @@ impl WebIdentity {
             Some((member, value.as_str().or(value[0].as_str())?))
         })
     }
+}
+
+/// Returns a claim that is a time, in whole seconds.
+fn seconds(claim: &Value) -> Option<u64> {
+    Some(Duration::try_from_secs_f64(claim.as_f64()?).ok()?.as_secs())
 }
 
 /// Returns the texts of a claim, which is a text or a list of them.

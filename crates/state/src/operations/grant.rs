@@ -223,7 +223,7 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
             call.state.has(Feature::CorrectedEvaluation),
         ),
         GrantPrincipal::Service(name) => {
-            if requester.arn == name {
+            if keyrum_authz::regional_service_name(call.state.region(), requester.arn) == *name {
                 PrincipalMatch::Direct
             } else {
                 PrincipalMatch::NoMatch

@@ -40,7 +40,11 @@ fn allow(action: &str) -> StoredPolicy {
     format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#).into()
 }
 
-pub(crate) fn write(home: &mut TestRegion, delete: Option<IdentityName>, put: Option<Identity>) -> bool {
+pub(crate) fn write(
+    home: &mut TestRegion,
+    delete: Option<IdentityName>,
+    put: Option<Identity>,
+) -> bool {
     let based_on = Vec::new();
     home.apply(Command::ChangeIdentities(command::ChangeIdentities {
         based_on,

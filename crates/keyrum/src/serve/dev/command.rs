@@ -28,6 +28,9 @@ pub(super) async fn run(
 ) -> io::Result<ExitCode> {
     let mut process = Command::new(&command[0]);
     process.args(&command[1..]);
+    client_env
+        .warning()
+        .inspect(|warning| output::print_stderr(warning));
     client_env.apply_to(&mut process);
     let mut child = match process.spawn() {
         Ok(child) => child,

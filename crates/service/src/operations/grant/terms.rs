@@ -214,10 +214,5 @@ pub(super) fn principal_account(
 
 /// Returns a service principal in the regional form that list responses show.
 pub(super) fn service_principal(region: &Region, name: &str) -> GrantPrincipal {
-    GrantPrincipal::Service(match name.split_once('.') {
-        Some((service, domain @ ("amazonaws.com" | "amazonaws.com.cn"))) => {
-            format!("{service}.{region}.{domain}")
-        }
-        _ => name.to_owned(),
-    })
+    GrantPrincipal::Service(keyrum_authz::regional_service_name(region, name))
 }

@@ -69,12 +69,21 @@ pub(super) fn complete_request(
     input: &mut AssumeRoleInput,
 ) -> Result<(), StsError> {
     let text = input.role_arn.as_deref().unwrap_or_default();
-    let (account, name) = match text.rsplit_once(":role/") {
-        Some((account, path)) => (
-            account.rsplit(':').next(),
-            path.rsplit('/').next().unwrap_or(path),
-        ),
-        None => (None, text),
+    let (partition, name) = (
+        state.region().partition(),
+        text.rsplit('/').next().unwrap_or(text),
+    );
+    // The ARN may lack the role's path.
+    let is_named = |role: &Role| {
+        let short = format!("{}:role/{name}", role.account);
+        role.name == name
+            && [
+                name,
+                &short,
+                &format!("arn:{partition}:iam::{short}"),
+                &role.arn(partition),
+            ]
+            .contains(&text)
     };
     let roles = state
         .identities()
@@ -82,13 +91,10 @@ pub(super) fn complete_request(
             Identity::Role(role) => Some(role),
             _ => None,
         });
-    let (mut found, others): (Vec<_>, Vec<_>) = roles.partition(|role| {
-        role.name == name && account.is_none_or(|id| id.parse() == Ok(role.account))
-    });
+    let (mut found, others): (Vec<_>, Vec<_>) = roles.partition(|role| is_named(role));
     if found.iter().any(|role| role.account == caller.account) {
         found.retain(|role| role.account == caller.account);
     }
-    let partition = state.region().partition();
     let list = |roles: &[&Role]| {
         Vec::from_iter(roles.iter().take(5).map(|role| role.arn(partition))).join(", ")
     };
@@ -221,8 +227,8 @@ impl TrustCheck<'_> {
             };
             return self.admit_resolved(&root).map_err(|_| {
                 StsError::AccessDenied(format!(
-                    "The role {role_arn} trusts neither an AWS service nor its own account. Call AssumeRole or \
-                     AssumeRoleWithWebIdentity as a principal that its trust policy names."
+                    "The role {role_arn} trusts no AWS service, and does not allow its own account without conditions. \
+                     Call AssumeRole or AssumeRoleWithWebIdentity as its trust policy requires."
                 ))
             });
         }
@@ -245,8 +251,8 @@ impl TrustCheck<'_> {
             return Ok(PrincipalKind::Service);
         }
         Err(StsError::AccessDenied(format!(
-            "The trust policy of {role_arn} does not allow sts:AssumeRole to {} for the source ARN {}. If it has a \
-             condition on aws:SourceArn, pass the ARN of the function, task or instance as the source ARN.",
+            "The trust policy of {role_arn} does not allow sts:AssumeRole to {} for the source ARN {}. Check its \
+             Deny statements and conditions. For one on aws:SourceArn, pass the ARN of the function, task or instance as the source ARN.",
             services.join(" or "),
             source_arn.unwrap_or("(none)"),
         )))
