@@ -6,6 +6,7 @@
 )]
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,10 +74,17 @@ fn create_key_command(number: u64) -> Command {
     })
 }
 
-/// Returns addresses with free ports. If another process takes a port before it is used, the test fails.
+/// Returns addresses with free ports. On Linux, each test process has its own loopback address, so that no other
+/// process takes a port before it is used, or while its node is stopped.
 fn free_addrs(count: usize) -> Vec<String> {
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let host = if cfg!(target_os = "linux") {
+        Ipv4Addr::new(127, 128 | high, middle, low)
+    } else {
+        Ipv4Addr::LOCALHOST
+    };
     let listeners: Vec<_> = (0..count)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
+        .map(|_| std::net::TcpListener::bind((host, 0)).unwrap())
         .collect();
     listeners
         .iter()
