@@ -419,7 +419,10 @@ async fn faults_reach_sts_and_iam() {
     );
     for url in [&dev.ready.endpoint, cluster.endpoint()] {
         for (fault, expected) in [
-            ("answer Throttling", ["Throttling", "Throttling", "ok"]),
+            (
+                "answer Throttling sts:* iam:*",
+                ["Throttling", "Throttling", "ok"],
+            ),
             (
                 "answer ServiceUnavailable",
                 ["ok", "ok", "ServiceUnavailable"],
@@ -433,7 +436,7 @@ async fn faults_reach_sts_and_iam() {
                 ["AccessDenied", "AccessDenied", "ok"],
             ),
             (
-                "answer AccessDenied --caller 111122223333",
+                "answer AccessDenied sts:* --caller 111122223333",
                 ["ok", "ok", "ok"],
             ),
             (

@@ -41,7 +41,7 @@ pub struct ApiFault {
     #[serde(default)]
     pub after_change: bool,
     /// The operations to match, by name or as `*`, `kms:*`, `sts:*` or `iam:*`. If empty, the fault matches every KMS
-    /// operation that can have this effect, or those of STS and IAM for an error that KMS does not have.
+    /// operation that can have this effect.
     #[serde(default)]
     pub operations: Vec<String>,
     /// The Region to match. `None` matches all Regions.
@@ -185,16 +185,16 @@ impl ApiFault {
             operations.extend(operations_selected_by(selector)?);
         }
         if self.operations.is_empty() {
-            operations.extend(ApiOperation::all());
+            operations = operations_selected_by("kms:*")?;
         }
         if let ApiFaultEffect::Error(error) = &self.answer {
             operations = self.operations_returning(error, operations)?;
         }
-        let is_kms = |operation: &&ApiOperation| operation.service == "kms";
-        if self.operations.is_empty() && operations.iter().any(is_kms) {
-            operations.retain(is_kms);
-        }
-        if self.key.is_some() && !operations.iter().any(is_kms) {
+        if self.key.is_some()
+            && operations
+                .iter()
+                .all(|operation| operation.service != "kms")
+        {
             return invalid("STS and IAM requests name no KMS key; omit the key");
         }
         Ok(operations.into_iter().map(|known| known.name).collect())
@@ -209,11 +209,13 @@ impl ApiFault {
     ) -> Result<Vec<&'static ApiOperation>, InvalidApiFault> {
         let names_of =
             |operation: &'static ApiOperation| operation.errors.iter().map(|(name, _)| *name);
-        let all = ApiOperation::all().iter();
-        let Some((_, status)) = all.clone().find_map(|operation| operation.error(error)) else {
-            let hint = suggestion(error, all.flat_map(names_of));
+        let known = ApiOperation::all().iter();
+        let known =
+            known.filter(|operation| operation.service == "kms" || !self.operations.is_empty());
+        let Some((_, status)) = known.clone().find_map(|operation| operation.error(error)) else {
+            let hint = suggestion(error, known.flat_map(names_of));
             return invalid(format!(
-                "KMS has no error {error:?}, and neither has STS or IAM{hint}"
+                "KMS has no error {error:?}{hint} (for an error of STS or IAM, name operations of theirs)"
             ));
         };
         // Only a server error leaves open whether the request took effect.

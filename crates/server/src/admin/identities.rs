@@ -506,7 +506,7 @@ mod tests {
             "ada",
             "1111",
             "111122223333:ada",
-            "111122223333:group/g",
+            "111122223333:mfa/m",
             "arn:aws:sts::111122223333:assumed-role/a/b",
         ] {
             assert_eq!(parse_name(bad), None, "{bad}");

@@ -160,6 +160,8 @@ mod tests {
             }
         }
         assert!(found.contains("NotAuthorizedException"));
+        // Only STS has this error.
+        found.remove("RegionDisabledException");
         found.retain(|name| !kms_error_names().any(|known| known == name));
         assert!(found.is_empty(), "add {found:?} to ERRORS_OUTSIDE_MODEL");
     }

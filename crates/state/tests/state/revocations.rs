@@ -173,21 +173,27 @@ fn allowed(state: &State) -> BTreeSet<String> {
     allowed
 }
 
-/// Returns whether a request is denied only because its user or the user's group has lost one name, and the other has not
-/// arrived yet.
-fn is_being_renamed(state: &State, request: &str) -> bool {
-    let mut ids = ACCESS_KEYS.iter().filter(|id| request.starts_with(*id));
-    ids.any(|id| match state.access_key(id) {
-        Some((_, AccessKeyOwner::User(user), _)) => user
-            .iam
-            .groups
-            .iter()
-            .any(|id| state.group_with_id(id).is_none()),
+/// Returns whether a request is denied only because a Region has one part of a change. Its user may have lost one name
+/// before the other has arrived, or its caller may still refer to a group or policy that is gone.
+fn is_incomplete(state: &State, request: &str) -> bool {
+    let lacks_policy = |inline, iam| {
+        state
+            .policies_of(inline, iam)
+            .any(|policy| policy.document.is_none())
+            || state.boundary_of(None, iam) == Some(None)
+    };
+    let Some(id) = ACCESS_KEYS.iter().find(|id| request.starts_with(*id)) else {
+        return state
+            .role(account(1), "ops")
+            .is_some_and(|role| lacks_policy(&role.policies, &role.iam));
+    };
+    match state.access_key(id) {
+        Some((_, AccessKeyOwner::User(user), _)) => lacks_policy(&user.policies, &user.iam),
         Some(_) => false,
         None => state
             .deletion_revision(&IdentityName::AccessKey((*id).to_owned()))
             .is_none(),
-    })
+    }
 }
 
 fn may_assume(state: &State, caller: &Caller, role: &Role) -> bool {
@@ -361,12 +367,12 @@ proptest! {
             for other in &others {
                 let denied = &all - &allowed(&other.state);
                 never_denied = &never_denied - &denied;
-                revoked.extend(denied.into_iter().filter(|request| !is_being_renamed(&other.state, request)));
+                revoked.extend(denied.into_iter().filter(|request| !is_incomplete(&other.state, request)));
             }
         }
         let denied = &all - &allowed(&home.state);
         never_denied = &never_denied - &denied;
-        revoked.extend(denied.into_iter().filter(|request| !is_being_renamed(&home.state, request)));
+        revoked.extend(denied.into_iter().filter(|request| !is_incomplete(&home.state, request)));
         others.iter_mut().for_each(|other| reconcile(&mut home, other));
         for other in &mut others {
             deliver_all(&mut home, other);
