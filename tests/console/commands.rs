@@ -386,7 +386,7 @@ async fn keyrum_commands_find_their_cluster() {
         (
             "Lag eu-west-1",
             (".buttons", "End lag"),
-            "End lag eu-west-1",
+            "Heal all",
             (".moments li:first-child", "cleared"),
         ),
         (
@@ -409,6 +409,9 @@ async fn keyrum_commands_find_their_cluster() {
             .expect_no_text_in("#banners", "no quorum")
             .await;
     }
+    terminal.page.press("Lag eu-west-1").await;
+    terminal.page.press("End lag eu-west-1").await;
+    terminal.page.expect_no_text_in(".buttons", "End lag").await;
     terminal.run_dialog_command("Advance the clocks", &[]).await;
     terminal.page.expect_text("clock advanced by 1 day").await;
     terminal
