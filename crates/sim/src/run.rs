@@ -438,7 +438,7 @@ impl Run {
             self.run_due_fault_actions();
             self.serve_script();
             match self.step() {
-                // Without a mechanism, the script goes on, to show what a violated invariant means for clients.
+                // Without a mechanism, the script continues, to show what a violated invariant means for clients.
                 Err(finding) if self.script.is_some() && !self.switched_off.is_empty() => {
                     self.add_violation(finding)
                 }
