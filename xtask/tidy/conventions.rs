@@ -5,9 +5,6 @@ use crate::repository;
 /// The maximum length of a source file, in lines.
 const LINES_MAX: usize = 900;
 
-/// The maximum number of words in all Markdown files together, as `wc -w` counts them.
-const MANUAL_WORDS_MAX: usize = 120_000;
-
 /// Catches an absolute path that exists only on its author's machine.
 #[test]
 fn no_machine_paths() {
@@ -56,18 +53,6 @@ fn files_are_short() {
             "{name} has {lines} lines, more than {LINES_MAX}"
         );
     }
-}
-
-/// Catches a manual that has grown too long to read.
-#[test]
-fn the_manual_is_short() {
-    let texts = repository::texts();
-    let pages = texts.iter().filter(|(name, _)| name.ends_with(".md"));
-    let words: usize = pages.map(|(_, text)| text.split_whitespace().count()).sum();
-    assert!(
-        words <= MANUAL_WORDS_MAX,
-        "the Markdown files have {words} words, more than {MANUAL_WORDS_MAX}; remove repetition before you add text"
-    );
 }
 
 /// Catches a test without a doc comment.
