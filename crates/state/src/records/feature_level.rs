@@ -90,10 +90,12 @@ pub enum Feature {
     Groups,
     /// An AWS service can be the caller.
     ServiceCallers,
+    /// A Region stages the identity versions that it receives, and switches to a complete revision at once.
+    AtomicIdentities,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 15;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 16;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {
@@ -146,6 +148,7 @@ impl Feature {
             | Self::BoundaryDefeatsNotPrincipal
             | Self::TokenPadding => const { supported(14) },
             Self::Groups | Self::ServiceCallers => const { supported(15) },
+            Self::AtomicIdentities => const { supported(16) },
         }
     }
 
