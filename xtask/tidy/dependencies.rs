@@ -38,7 +38,6 @@ const LAYERS: &[(&str, &[&str])] = &[
     // The library that tests preload into a node's process. It handles only files, and knows nothing of Keyrum.
     ("powerloss", &[]),
     // Replaces a dependency of openraft.
-    ("base2histogram", &[]),
     // Shared by the unit tests of `server` and `endpoint`, so it must stay below both.
     ("http-fixtures", &["sigv4"]),
     // Detects the tools and privileges that tests need.

@@ -158,9 +158,10 @@ impl Group {
         };
         match outcome {
             Ok(_) => Some(Ok(())),
-            // A previous leader's change is still in progress, and must finish first.
+            // An earlier change, or this leader's first entry, must commit first.
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_),
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
             ))) => None,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
                 Some(Err(MembershipError::Refused {

@@ -10,10 +10,9 @@
 //! from memory. This is safe, because a follower stops confirming the old leader as soon as it starts to save another
 //! vote, and the quorum that elects a new leader overlaps every other quorum.
 //!
-//! openraft's own check is a heartbeat, to which followers respond only after syncing all earlier entries, so reads
-//! would wait for disk writes. It is the fallback if the leader has not yet applied an entry of its term, or if no
-//! quorum confirms Keyrum's check, for example because the peers run an older version. We would switch to openraft's
-//! check if its followers responded from memory.
+//! openraft's own check is a heartbeat, which waits while the leader or the follower saves a vote or purges its log. It
+//! is the fallback if the leader has not yet applied an entry of its term, or if no quorum confirms Keyrum's check, for
+//! example because the peers run an older version.
 //!
 //! Trade-off: unlike a heartbeat, the check neither renews the lease nor sends the commit index to followers.
 //!
@@ -38,6 +37,7 @@ use futures_util::future::join_all;
 use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{deadline_within, lock};
 use keyrum_state::State;
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, Mechanism, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ReadPolicy;
@@ -155,6 +155,12 @@ impl Group {
             ReadMode::Linearizable => false,
             ReadMode::Lease => true,
         };
+        if planted::is(Bug::LeaderRestored)
+            && inner.leadership.may_owe_earlier_lease()
+            && self.ballot().candidate == self.node()
+        {
+            return Ok(self.state());
+        }
         // A leader under its lease usually has the state at hand, and needs no timer or subscription.
         if use_lease
             && let Some(index) = inner.index_by_lease()

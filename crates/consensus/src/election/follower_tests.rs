@@ -8,10 +8,10 @@ use keyrum_peers::{CallError, Links, RpcKind};
 use keyrum_runtime::World;
 use keyrum_store::{SimDisk, Store, StoreConfig};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::raft::format::Format;
+use crate::raft::format::{AppendResponse, Format};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::{Group, GroupConfig, Timing};
 
@@ -63,11 +63,7 @@ async fn call<A: Format>(
 }
 
 /// Sends the committed entries 0 and 1, as written by the node `leader` in `term`.
-async fn append(
-    group: &Group,
-    term: u64,
-    leader: u64,
-) -> Result<AppendEntriesResponse<TypeConfig>, CallError> {
+async fn append(group: &Group, term: u64, leader: u64) -> Result<AppendResponse, CallError> {
     let vote = Vote::new_committed(term, leader);
     let ids = [0, 1].map(|index| LogId::new(vote.leader_id, index));
     let request = AppendEntriesRequest::<TypeConfig> {
@@ -95,7 +91,7 @@ async fn leaders_of_one_term_are_ordered_by_node() {
 
     // A late append from an earlier leader is merely rejected.
     let late = append(&group, term, earlier_leader).await.unwrap();
-    assert!(matches!(late, AppendEntriesResponse::HigherVote(_)));
+    assert!(matches!(late, AppendResponse::HigherVote(_)));
     assert_eq!(group.inner.shutdown.stop_reason(), None);
 
     // A later leader has other entries at the committed indexes, so the node stops permanently.

@@ -1,8 +1,7 @@
 //! Sends a leader's heartbeats, and pauses them when the leader has lost its quorum.
 //!
-//! openraft uses one setting as both the heartbeat interval and the heartbeat timeout, and rejects writes if responses
-//! miss that timeout. A short interval would make writes fail whenever followers are slow. Keyrum therefore triggers
-//! heartbeats on its own timer, and gives each one 95% of the election timeout.
+//! Keyrum triggers heartbeats on its own timer, which is aligned with the process's other timers to save wake-ups. Each
+//! heartbeat may take 95% of the election timeout.
 //!
 //! An idle group keeps its heartbeats, because they renew the read lease and detect failures, and because users observe
 //! them in experiments. A group with one member sends none.
@@ -12,8 +11,8 @@
 //! quorum responds again. It also rejects writes, because their entries would act as heartbeats. If it still has no
 //! quorum, it pauses again for twice as long, because followers may have a longer election timeout.
 //!
-//! openraft's `quorum_loss_probe_interval` is not used. It relies on heartbeat responses, which wait for the follower's
-//! disk, so a slow disk would depose a healthy leader.
+//! openraft's `quorum_loss_probe_interval` is not used. It relies on heartbeat responses, which wait while the follower
+//! saves a vote or purges its log, so a slow disk would depose a healthy leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,11 +60,17 @@ impl Inner {
     /// Waits until this node leads a group that has other members. Returns false once openraft has stopped.
     async fn wait_for_followers(&self) -> bool {
         let (mut metrics, me) = (self.raft.server_metrics(), self.config.node);
-        let has_followers = metrics.wait_until(|metrics| {
-            let mut members = metrics.membership_config.membership().nodes();
-            metrics.current_leader == Some(me) && members.any(|(node, _)| *node != me)
-        });
-        has_followers.await.is_ok()
+        let mut leaders = self.leadership.watch_leader();
+        // A follower's metrics change with every message from its leader, so only a leader waits for them.
+        while leaders.wait_for(|leader| *leader == Some(me)).await.is_ok() {
+            if self.members().iter().any(|node| *node != me) {
+                return true;
+            }
+            if metrics.changed().await.is_err() {
+                break;
+            }
+        }
+        false
     }
 
     /// Sends heartbeats whenever this node leads, until openraft stops.
@@ -90,7 +95,7 @@ impl Inner {
         self.leadership.leader() == Some(self.config.node)
     }
 
-    /// Returns whether this node leads, but no quorum confirms it. Heartbeat responses wait for the follower's disk, so
+    /// Returns whether this node leads, but no quorum confirms it. Heartbeat responses can wait for a disk, so
     /// if they are late, this queries the voters, which confirm their leader from memory.
     async fn is_leader_without_quorum(&self) -> bool {
         let timing = self.config.timing;

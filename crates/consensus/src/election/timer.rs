@@ -13,8 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_types::NodeId;
-use openraft::ServerState;
-use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -28,31 +26,24 @@ const TURNS: u32 = 10;
 /// The election timeout divided by this number is the length of one turn.
 const TURNS_PER_TIMEOUT: u32 = 50;
 
-/// Controls the election timer as the role and the leader change, until the node closes or openraft stops.
+/// Watches each leader in turn, until the node closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
-    let mut metrics = inner.raft.server_metrics();
+    let mut leaders = inner.leadership.watch_leader();
     loop {
-        let (role, leader) = {
-            let metrics = metrics.borrow_and_update();
-            (metrics.state, metrics.current_leader)
-        };
+        let leader = *leaders.borrow_and_update();
         tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => return,
-            changed = metrics.changed() => if changed.is_err() { return },
-            () = inner.watch_leader(role, leader) => {}
+            _ = leaders.changed() => {}
+            () = inner.watch_leader(leader) => {}
         }
     }
 }
 
 impl Inner {
-    /// Campaigns early if the leader appears to have crashed, and switches openraft's election timer on and off with
-    /// `tick`. That timer wakes the node ten times per timeout, so it runs only while it can expire.
-    async fn watch_leader(&self, role: ServerState, leader: Option<NodeId>) {
-        let timer = self.raft.runtime_config();
-        let Some(leader) = leader.filter(|_| role != ServerState::Leader) else {
-            // There is no leader to watch. A node without a leader needs the timer, and the leader itself does not.
-            timer.tick(role != ServerState::Leader);
+    /// Campaigns early if the leader appears to have crashed.
+    async fn watch_leader(&self, leader: Option<NodeId>) {
+        let Some(leader) = leader.filter(|leader| *leader != self.config.node) else {
             return pending().await;
         };
         let timing = self.config.timing;
@@ -63,7 +54,6 @@ impl Inner {
             // When the election timeout will expire, or `None` if it has expired or no message has arrived.
             let expiry = accepted.map(|accepted| accepted + timing.election_timeout());
             let expiry = expiry.filter(|expiry| *expiry > Instant::now());
-            timer.tick(expiry.is_none());
             // Campaign if the leader has been silent for a timeout and its connection closed after its last message,
             // but only once per such message. `None` orders before every time.
             if expiry.is_none() && closed >= accepted && campaigned_after < accepted {

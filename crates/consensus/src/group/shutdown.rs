@@ -35,6 +35,8 @@ impl Group {
     /// Requests in flight get their responses where possible.
     pub async fn shutdown(&self) {
         if self.inner.shutdown.stop_reason().is_none() {
+            // openraft would campaign again if the successor is slow.
+            self.inner.raft.runtime_config().elect(false);
             let _ = timeout(HANDOVER_TIMEOUT, self.inner.hand_over()).await;
         }
         self.shutdown_without_handover().await;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use keyrum_peers::Links;
 use keyrum_runtime::{BoxFuture, Listener, World, spawn};
 use keyrum_store::Store;
-use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Mechanism, NodeId};
 use openraft::{RaftState, SnapshotPolicy};
 use tokio::sync::watch;
@@ -410,8 +409,8 @@ fn raft_config(config: &GroupConfig, enable_elections: bool) -> Result<openraft:
     let timeout_ms = config.timing.election_timeout().as_millis() as u64;
     openraft::Config {
         cluster_name: config.region.to_string(),
-        // This only sets how often openraft checks its timers, because `heartbeat` sends the heartbeats and
-        // `raft_client` sets their timeout.
+        // `heartbeat` sends the heartbeats, and `raft_client` sets their timeout. This only sets when openraft logs
+        // one as late, and how long a removed leader waits for its successor.
         heartbeat_interval: timeout_ms / 2 - 1,
         enable_heartbeat: false,
         election_timeout_min: timeout_ms / 2,
@@ -419,9 +418,8 @@ fn raft_config(config: &GroupConfig, enable_elections: bool) -> Result<openraft:
         election_timeout_max: timeout_ms,
         enable_pre_vote: Some(true),
         enable_elect: enable_elections,
-        // A leader that restarts in its old term does not know its commit index, so its read index could miss
-        // acknowledged writes. It has to win an election first.
-        enable_leader_restore: Some(planted::is(Bug::LeaderRestored)),
+        // A restarted leader would otherwise campaign without a pre-vote, and could depose its successor.
+        enable_leader_restore: Some(false),
         // The `compaction` module triggers snapshots, because their interval depends on the state's size.
         snapshot_policy: SnapshotPolicy::Never,
         // That module also purges the log, because openraft cannot limit the log's size in bytes.

@@ -261,7 +261,7 @@ impl Group {
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             keys: view.state.total_keys(),
             keys_by_state: {
                 let nonempty = view.state.keys_by_state().filter(|(_, count)| *count > 0);

@@ -58,7 +58,7 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
     let (sender, receiver) = oneshot::channel();
     let promote = move |state: &RaftState<TypeConfig>| {
         let membership = state.membership_state.effective().membership();
-        let learners_in_state: Vec<_> = membership.learner_ids().collect();
+        let learners_in_state: Vec<_> = membership.non_write_voter_ids().collect();
         let learners_in_metrics = group.status().learners;
         let mut promoting = Box::pin(async move { group.promote(2).await });
         let first_poll = promoting.as_mut().now_or_never();

@@ -9,7 +9,7 @@ use keyrum_peers::codec::{self, CodecError};
 use keyrum_types::{LogIndex, NodeId};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
@@ -86,9 +86,9 @@ macro_rules! fields {
     };
 }
 
-type Payload = EntryPayload<EncodedProposal, NodeId, Peer>;
+type Payload = EntryPayload<EncodedProposal, Membership>;
 
-unchanged!(bool, u64);
+unchanged!(bool, u64, AppendResponse);
 fields! { LeaderId { term: u64, node_id: NodeId } }
 fields! { LogId { leader_id: LeaderId, index: LogIndex } }
 fields! { Vote { leader_id: LeaderId, committed: bool } }
@@ -99,7 +99,6 @@ fields! { AppendEntriesRequest<TypeConfig> {
     entries: Vec<Entry>,
     leader_commit: Option<LogId>,
 } }
-fields! { VoteRequest<TypeConfig> { vote: Vote, last_log_id: Option<LogId>, leadership_transfer: bool } }
 fields! { VoteResponse<TypeConfig> { vote: Vote, vote_granted: bool, last_log_id: Option<LogId> } }
 fields! { SnapshotResponse<TypeConfig> { vote: Vote } }
 
@@ -204,36 +203,47 @@ impl Format for SnapshotMeta {
     }
 }
 
-/// The layout of a response to `AppendEntries`.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum AppendResponseLayout {
-    Success,
-    PartialSuccess(Layout<Option<LogId>>),
-    Conflict,
-    HigherVote(Layout<Vote>),
-}
+impl Format for VoteRequest<TypeConfig> {
+    /// The vote, the candidate's last entry, and whether a leader is transferring its leadership to the candidate.
+    type Layout = (Layout<Vote>, Layout<Option<LogId>>, bool);
 
-impl Format for AppendEntriesResponse<TypeConfig> {
-    type Layout = AppendResponseLayout;
-
-    fn to_layout(&self) -> AppendResponseLayout {
-        match self {
-            Self::Success => AppendResponseLayout::Success,
-            Self::PartialSuccess(last) => AppendResponseLayout::PartialSuccess(last.to_layout()),
-            Self::Conflict => AppendResponseLayout::Conflict,
-            Self::HigherVote(vote) => AppendResponseLayout::HigherVote(vote.to_layout()),
-        }
+    fn to_layout(&self) -> Self::Layout {
+        let is_transfer = self.leadership_transfer_from.is_some();
+        (
+            self.vote.to_layout(),
+            self.last_log_id.to_layout(),
+            is_transfer,
+        )
     }
 
-    fn from_layout(layout: AppendResponseLayout) -> Result<Self, CodecError> {
-        Ok(match layout {
-            AppendResponseLayout::Success => Self::Success,
-            AppendResponseLayout::PartialSuccess(last) => {
-                Self::PartialSuccess(Format::from_layout(last)?)
-            }
-            AppendResponseLayout::Conflict => Self::Conflict,
-            AppendResponseLayout::HigherVote(vote) => Self::HigherVote(Format::from_layout(vote)?),
+    fn from_layout((vote, last, is_transfer): Self::Layout) -> Result<Self, CodecError> {
+        let last_log_id: Option<LogId> = Format::from_layout(last)?;
+        // A successor campaigns only once it has its leader's whole log, so that leader wrote its last entry.
+        let leader = last_log_id.filter(|_| is_transfer).map(|id| id.leader_id);
+        Ok(Self {
+            vote: Format::from_layout(vote)?,
+            last_log_id,
+            leadership_transfer_from: leader.map(|id| Vote::new_committed(id.term, id.node_id)),
         })
+    }
+}
+
+/// A response to `AppendEntries`. Unlike openraft's result, it does not repeat the request's log IDs.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    Success,
+    PartialSuccess(#[serde(with = "self")] Option<LogId>),
+    Conflict,
+    HigherVote(#[serde(with = "self")] Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
     }
 }
 

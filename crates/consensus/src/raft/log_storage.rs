@@ -116,9 +116,14 @@ impl RaftLogReader<TypeConfig> for LogStorage {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let bytes = self.store.vote().map_err(io::Error::other)?;
-        let vote = bytes.map(|bytes| format::decode(&bytes)).transpose()?;
-        if let Some(vote) = &vote {
+        let mut vote: Option<Vote> = bytes.map(|bytes| format::decode(&bytes)).transpose()?;
+        let is_starting = self.vote_tracker.current_vote().is_none();
+        if let Some(vote) = vote.as_mut().filter(|_| is_starting) {
             self.vote_tracker.restore(vote);
+            // A restarted node remembers its vote, but not that the candidate won. openraft would otherwise withhold
+            // votes for a whole election timeout, up to 30 s, and even after a restart of all nodes. `group/start`
+            // withholds them for as long as a lease can last.
+            vote.committed = false;
         }
         Ok(vote)
     }

@@ -8,11 +8,11 @@ use keyrum_types::{NodeId, byte_string};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::raft::rpc_timeout::ExtensibleTimeouts;
+use crate::raft::runtime::NodeRuntime;
 
 /// openraft's async runtime: tokio, with randomness from a seed that is scoped to the task. Production draws the seed
 /// from its entropy and the simulator fixes it, so both run the same code.
-pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<ExtensibleTimeouts>;
+pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<NodeRuntime>;
 
 openraft::declare_raft_types!(
     /// Keyrum's types for openraft.

@@ -85,7 +85,7 @@ async fn a_node_follows_one_leader() {
         );
     }
     // Depose the node with a heartbeat from a later term. Disable elections first, because the only voter would elect
-    // itself again at openraft's next tick.
+    // itself again.
     inner.raft.runtime_config().elect(false);
     let later_heartbeat = AppendEntriesRequest {
         vote: Vote::new_committed(term + 1, other_node),
@@ -93,7 +93,12 @@ async fn a_node_follows_one_leader() {
         leader_commit: None,
         entries: Vec::new(),
     };
-    inner.raft.append_entries(later_heartbeat).await.unwrap();
+    inner
+        .raft
+        .append_entries(later_heartbeat)
+        .await
+        .unwrap()
+        .unwrap();
     assert!(!follows(term, me).await);
     assert!(follows(term + 1, other_node).await);
     assert_eq!(inner.index_by_quorum_check().await, None);

@@ -3,12 +3,12 @@
 use keyrum_peers::{RpcKind, codec};
 use keyrum_state::{Message, Refusal};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::multi_region::wire_types::{Delivery, Receipt};
 use crate::propose::ProposeResponse;
-use crate::raft::format;
+use crate::raft::format::{self, AppendResponse};
 use crate::raft::types::{EncodedProposal, TypeConfig};
 use crate::reads::{ReadRequest, ReadResponse};
 
@@ -99,12 +99,10 @@ pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
     let yes_or_no = |is_yes| if is_yes { "yes" } else { "no" }.to_owned();
     Some(match topic {
         RpcTopic::Entries | RpcTopic::Heartbeat => {
-            match format::decode::<AppendEntriesResponse<TypeConfig>>(body).ok()? {
-                AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-                    String::new()
-                }
-                AppendEntriesResponse::Conflict => "no: log differs".to_owned(),
-                AppendEntriesResponse::HigherVote(vote) => {
+            match format::decode::<AppendResponse>(body).ok()? {
+                AppendResponse::Success | AppendResponse::PartialSuccess(_) => String::new(),
+                AppendResponse::Conflict => "no: log differs".to_owned(),
+                AppendResponse::HigherVote(vote) => {
                     format!("no: in term {}", vote.leader_id.term)
                 }
             }

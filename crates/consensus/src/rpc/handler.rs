@@ -12,7 +12,7 @@ use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ use crate::membership::MembershipChange;
 use crate::multi_region::rpc;
 use crate::propose::ProposeResponse;
 use crate::raft::format;
-use crate::raft::format::Format;
+use crate::raft::format::{AppendResponse, Format};
 use crate::raft::types::{EncodedProposal, TypeConfig};
 use crate::reads::ReadResponse;
 use crate::snapshot::transfer::IncomingSnapshot;
@@ -181,7 +181,8 @@ async fn handle_append(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, Strin
     inner.hold_vote_for(request.vote.leader_id);
     let (leader, arrived) = (request.vote.leader_id.node_id, Instant::now());
     let response = inner.raft.append_entries(request).await;
-    if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_))) {
+    let response = response.map(AppendResponse::from);
+    if !matches!(response, Ok(AppendResponse::HigherVote(_))) {
         inner.leadership.contact().record_accepted(leader, arrived);
     }
     encode_raft_response(response)
@@ -191,7 +192,10 @@ async fn handle_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String>
     inner.check_admitted()?;
     let request: VoteRequest<TypeConfig> = decode_raft_request(body)?;
     // The leader itself requested this election and has given up its lease, so the vote need not be withheld.
-    if request.leadership_transfer {
+    // That does not hold for a delayed request, if this node follows a later leader by now.
+    let followed = inner.leadership.votes().current_vote();
+    let transferring = request.leadership_transfer_from.map(|vote| vote.leader_id);
+    if transferring.is_some_and(|leader| Some((leader.term, leader.node_id)) >= followed) {
         return encode_raft_response(inner.raft.vote(request).await);
     }
     inner.check_may_vote()?;

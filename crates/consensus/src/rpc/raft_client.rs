@@ -16,15 +16,14 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
+use openraft::{EntryPayload, OptionalSend};
 
 use crate::election::timing::Timing;
 use crate::election::vote_tracker::VoteTracker;
-use crate::raft::format::Format;
-use crate::raft::rpc_timeout;
+use crate::raft::format::{AppendResponse, Format};
 use crate::raft::types::{Entry, LogId, Peer, TypeConfig, Vote};
 use crate::rpc::pacer::Pacer;
 use crate::rpc::peer_directory::PeerDirectory;
@@ -136,9 +135,6 @@ impl RaftClient {
         request: Q,
         timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        if !planted::is(Bug::LateVotesDropped) {
-            rpc_timeout::extend(timeout);
-        }
         let peer = self.directory.request_client(self.target);
         decode(peer.call(kind, &request.to_layout(), timeout).await)
     }
@@ -151,7 +147,7 @@ impl RaftClient {
         request: VoteRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        if !request.leadership_transfer {
+        if request.leadership_transfer_from.is_none() {
             self.directory
                 .vote_hold
                 .check()
@@ -194,29 +190,17 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         // Record the commit index before the follower can apply it, because later read indexes must cover it.
         if let Some(committed) = rpc.leader_commit {
             let sent_commit_index = &self.directory.sent_commit_index;
             sent_commit_index.fetch_max(committed.index, Ordering::SeqCst);
         }
-        let has_gap = rpc
-            .entries
-            .first()
-            .is_some_and(|first| first.index() != rpc.prev_log_id.next_index());
-        if has_gap {
-            return Err(unreachable_error(
-                "the Raft log entries were purged while they were being read",
-            )
-            .into());
-        }
-        // Fit the batch and its timeout to the link.
-        let offered = rpc.entries.len();
+        // Fit the batch and its timeout to the link. openraft sends the remaining entries next.
         let bytes = truncate_to_bytes(&mut rpc.entries, self.pacer.batch_bytes());
         let mut timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
         if self.purpose == Purpose::Heartbeat {
             timeout = timeout.max(self.timing.response_timeout());
-            rpc_timeout::extend(self.timing.response_timeout());
         }
         let (node, term, prev) = (self.target, rpc.vote.leader_id.term, rpc.prev_log_id);
         let acknowledged = &self.directory.acknowledged;
@@ -227,28 +211,30 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let call = self
             .pacer
             .call(&self.peer, RpcKind::Append, &request, bytes, timeout);
-        let response = decode(call.await)?;
-        match &response {
-            AppendEntriesResponse::Success => {
-                let last = rpc.entries.last().map(RaftEntry::log_id);
-                acknowledged.record(node, term, last.or(prev));
-                // The batch was shortened, so make openraft send the remaining entries.
-                if rpc.entries.len() < offered {
-                    return Ok(AppendEntriesResponse::PartialSuccess(last));
+        let response = if self.purpose == Purpose::Heartbeat {
+            // openraft sends the next heartbeat only after this one, which must therefore end before the follower's
+            // election timeout.
+            let response = tokio::time::timeout(self.timing.response_timeout(), call).await;
+            response.map_err(|elapsed| NetworkError::new(&elapsed))?
+        } else {
+            call.await
+        };
+        let matched = match decode(response)? {
+            AppendResponse::Success => rpc.entries.last().map(RaftEntry::log_id).or(prev),
+            AppendResponse::PartialSuccess(last) => last,
+            AppendResponse::Conflict => {
+                if let Some(lost) = acknowledged_prev {
+                    let me = rpc.vote.leader_id.node_id;
+                    return Err(self.notify_log_loss(me, lost, timeout).await);
                 }
+                let log_id = prev
+                    .ok_or_else(|| unreachable_error("the node rejected the start of the log"))?;
+                return Ok(Err(AppendError::Conflict { log_id, hint: None }));
             }
-            AppendEntriesResponse::PartialSuccess(last) => acknowledged.record(node, term, *last),
-            AppendEntriesResponse::Conflict => {
-                // The follower lacks an entry that it had acknowledged.
-                if let Some(prev) = acknowledged_prev {
-                    return Err(self
-                        .notify_log_loss(rpc.vote.leader_id.node_id, prev, timeout)
-                        .await);
-                }
-            }
-            AppendEntriesResponse::HigherVote(_) => {}
-        }
-        Ok(response)
+            AppendResponse::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
+        };
+        acknowledged.record(node, term, matched);
+        Ok(Ok(matched))
     }
 
     async fn vote(
@@ -256,7 +242,11 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let timeout = option.hard_ttl().max(VOTE_TIMEOUT_MIN);
+        let timeout = if planted::is(Bug::LateVotesDropped) {
+            option.hard_ttl()
+        } else {
+            option.hard_ttl().max(VOTE_TIMEOUT_MIN)
+        };
         self.request_vote(RpcKind::Vote, rpc, timeout).await
     }
 

@@ -6,14 +6,13 @@ use keyrum_peers::{Handshake, codec};
 use keyrum_store::LogRow;
 use keyrum_types::{NodeId, SealedMaterial};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use crate::bootstrap::{PresenceRequest, PresenceResponse};
 use crate::membership::{MembershipChange, MembershipResponse};
 use crate::propose::ProposeResponse;
-use crate::raft::format;
+use crate::raft::format::{self, AppendResponse};
 use crate::raft::types::{EncodedProposal, Entry, TypeConfig};
 use crate::reads::{ReadRequest, ReadResponse};
 use crate::snapshot::SnapshotHeader;
@@ -32,7 +31,7 @@ pub fn decode_as_every_record(bytes: &[u8]) {
         (TransferHeader, bool), Piece, SnapshotHeader, HistoryPart, Delivery, Receipt, IdentityProgress
     );
     decode_with!(
-        format: Entry, AppendEntriesRequest<TypeConfig>, AppendEntriesResponse<TypeConfig>, VoteRequest<TypeConfig>,
+        format: Entry, AppendEntriesRequest<TypeConfig>, AppendResponse, VoteRequest<TypeConfig>,
         VoteResponse<TypeConfig>, TransferLeaderRequest<TypeConfig>, TransferLeaderResponse<TypeConfig>
     );
     let bytes = bytes.to_vec().into();

@@ -12,7 +12,7 @@ use keyrum_state::Digest;
 use keyrum_state::codec::StateDecoder;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Entropy, byte_string};
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
+use openraft::raft::SnapshotResponse;
 use serde::{Deserialize, Serialize};
 
 use crate::group::Inner;
@@ -158,23 +158,12 @@ impl IncomingSnapshot {
             )
             .into());
         }
-        let prev_log_id = meta.last_log_id;
         let snapshot = SnapshotSource::Received(Box::new(state));
         inner.hold_vote_for(vote.leader_id);
         let response = inner
             .raft
             .install_full_snapshot(vote, Snapshot { meta, snapshot })
             .await?;
-        // openraft skips a snapshot whose entries are already committed here, and responds even if they are not synced
-        // yet. After a power loss, this node would then lack entries that it had acknowledged. An empty append waits
-        // for that sync.
-        let barrier = AppendEntriesRequest {
-            vote,
-            prev_log_id,
-            entries: Vec::new(),
-            leader_commit: None,
-        };
-        inner.raft.append_entries(barrier).await?;
         Ok(response)
     }
 }

@@ -65,12 +65,11 @@ fn layouts_match_the_released_bytes() {
         leader_commit: id,
     };
     check(append, &[VOTE, &[NONE, 1], ID, &[0, SOME], ID]);
-    type Appended = AppendEntriesResponse<TypeConfig>;
-    check(Appended::Success, &[&[0]]);
-    check(Appended::PartialSuccess(id), &[&[1, SOME], ID]);
-    check(Appended::Conflict, &[&[2]]);
-    check(Appended::HigherVote(vote), &[&[3], VOTE]);
-    // Votes. The request ends with `leadership_transfer`.
+    check(AppendResponse::Success, &[&[0]]);
+    check(AppendResponse::PartialSuccess(id), &[&[1, SOME], ID]);
+    check(AppendResponse::Conflict, &[&[2]]);
+    check(AppendResponse::HigherVote(vote), &[&[3], VOTE]);
+    // Votes. The request ends with whether it is a leadership transfer.
     check(
         VoteRequest::<TypeConfig>::new(vote, id),
         &[VOTE, &[SOME], ID, &[FALSE]],
@@ -102,4 +101,17 @@ fn layouts_match_the_released_bytes() {
         actual: None,
     };
     check(Transferred::Err(behind), &[&[ERR, 1, SOME], ID, &[NONE]]);
+}
+
+/// Catches a vote request that loses the leader who authorized it, so that followers would wait out their lease.
+#[test]
+fn a_transfer_keeps_its_leader() {
+    let leader = Vote::new_committed(7, 2);
+    let request = VoteRequest::<TypeConfig> {
+        vote: Vote::new(8, 1),
+        last_log_id: Some(LogId::new(leader.leader_id, 9)),
+        leadership_transfer_from: Some(leader),
+    };
+    check(request.clone(), &[&[8, 1, FALSE, SOME, 7, 2, 9, 1]]);
+    assert_eq!(request, decode(&encode(&request)).unwrap());
 }
