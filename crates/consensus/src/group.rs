@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use crate::bootstrap::progress::Bootstrap;
 use crate::election::leadership::Leadership;
 use crate::history::HistoryEntry;
+use crate::membership::voters::Voters;
 use crate::multi_region::remote_regions::RemoteRegions;
 use crate::propose::proposer::Proposer;
 use crate::raft::types::{Metrics, TypeConfig};
@@ -219,15 +220,15 @@ impl Inner {
         });
     }
 
+    /// Returns the voter sets of the current membership.
+    pub(crate) fn voter_sets(&self) -> Voters {
+        let metrics = self.raft.server_metrics();
+        Voters::of(metrics.borrow_watched().membership_config.membership())
+    }
+
     /// Returns the voters of the current membership.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        let metrics = self.raft.server_metrics();
-        metrics
-            .borrow_watched()
-            .membership_config
-            .membership()
-            .voter_ids()
-            .collect()
+        self.voter_sets().all()
     }
 
     /// Returns the voters and learners of the current membership.

@@ -2,8 +2,15 @@
 //!
 //! Any node accepts a change and forwards it to the leader. Every change is idempotent, so it is retried until it times
 //! out.
+//!
+//! A change affects one voter, so the quorums before and after it overlap, and it takes one log entry. Leaders of
+//! Keyrum 1.4.0 and earlier write a joint configuration first, and can fail before the second entry. The next leader
+//! finishes such a change.
+
+pub(crate) mod voters;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_peers::RpcKind;
@@ -12,6 +19,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftState};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::leader_change::until_new_leader;
@@ -23,6 +31,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before a change is sent to the leader again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Whether a removed voter stays in the group as a learner.
+const RETAIN_REMOVED_VOTERS: bool = false;
 
 /// Why a membership change was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -136,24 +147,21 @@ impl Group {
                     failure => return failure,
                 }
                 let change = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
-                let retain_removed_voters = true;
-                raft.change_membership(change, retain_removed_voters).await
+                raft.change_membership(change, RETAIN_REMOVED_VOTERS).await
             }
             MembershipChange::Remove { node } => {
-                let voters = self.inner.voters();
-                if voters.len() == 1 && voters.contains(&node) {
+                let voters = self.inner.voter_sets();
+                if voters.without(node).is_none() {
                     let reason = format!("node {node} is the last voter of its Region");
                     return Some(Err(MembershipError::Refused { reason }));
                 }
                 let nodes = BTreeSet::from([node]);
-                let change = if voters.contains(&node) {
+                let change = if voters.all().contains(&node) {
                     ChangeMembers::RemoveVoters(nodes)
                 } else {
                     ChangeMembers::RemoveNodes(nodes)
                 };
-                // A retained voter would stay in the group as a learner.
-                let retain_removed_voters = false;
-                raft.change_membership(change, retain_removed_voters).await
+                raft.change_membership(change, RETAIN_REMOVED_VOTERS).await
             }
         };
         match outcome {
@@ -173,6 +181,34 @@ impl Group {
                 None
             }
         }
+    }
+}
+
+/// Leaves a joint configuration whenever this node leads one, until the node closes.
+pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
+    let finish = async {
+        let mut metrics = inner.raft.server_metrics();
+        while inner.wait_for_followers().await {
+            if inner.voter_sets().unfinished_change().is_some() {
+                // openraft applies a change to the last voter set, so an empty change leaves only that set.
+                let change = ChangeMembers::AddVoterIds(BTreeSet::new());
+                if let Err(error) = inner
+                    .raft
+                    .change_membership(change, RETAIN_REMOVED_VOTERS)
+                    .await
+                {
+                    tracing::debug!(%error, "cannot finish the membership change yet");
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            } else if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = closing.wait_for(|closing| *closing) => {}
+        () = finish => {}
     }
 }
 

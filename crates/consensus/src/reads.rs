@@ -49,6 +49,7 @@ use tokio::time::Instant;
 use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
+use crate::membership::voters::Voters;
 use rounds::ReadRounds;
 
 /// How long a read may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -382,20 +383,18 @@ impl Inner {
     /// here. A node reports its new vote as soon as it starts to save it, which is before any candidate can count it.
     pub(crate) async fn confirm_leadership(&self, term: u64) -> bool {
         let me = self.config.node;
-        // The voter sets. There are two during a membership change, and each needs a majority.
         let voter_sets = {
             let metrics = self.metrics.borrow_watched();
             if metrics.state != ServerState::Leader || metrics.current_term != term {
                 return false;
             }
-            let membership = metrics.membership_config.membership();
-            membership.get_joint_config().clone()
+            Voters::of(metrics.membership_config.membership())
         };
         if self.leadership.votes().current_vote() != Some((term, me)) {
             return false;
         }
         // Query every other voter, except those that already have too many checks in flight.
-        let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
+        let voters = voter_sets.all();
         let (sender, mut confirmations) = mpsc::channel(voters.len().max(1));
         let mut calls = Vec::new();
         for node in voters.into_iter().filter(|node| *node != me) {
@@ -424,13 +423,7 @@ impl Inner {
         let mut all_calls_done = false;
         // Collect confirmations until they form a quorum.
         let mut following = BTreeSet::from([me]);
-        let is_quorum = |following: &BTreeSet<NodeId>| {
-            let has_majority = |voters: &BTreeSet<NodeId>| {
-                voters.intersection(following).count() > voters.len() / 2
-            };
-            voter_sets.iter().all(has_majority)
-        };
-        while !is_quorum(&following) {
+        while !voter_sets.is_quorum(|node| following.contains(&node)) {
             let response = tokio::select! {
                 biased;
                 () = &mut calls, if !all_calls_done => {

@@ -5,7 +5,7 @@
  *
  * @typedef {{ role: string, term: number, leader: number | null, applied: number | null, digest: string, voters?: number[],
  *   keys: number, clock_offset_ms: number, stopped: string | null, mutations_stopped: string | null, channels: Channel[],
- *   not_ready?: { cause: string, reason: string } | null }} Status
+ *   voter_sets?: number[][] | null, not_ready?: { cause: string, reason: string } | null }} Status
  *
  * @typedef {{ to: string, waiting: number, delivered: number, oldest_ms: number | null, last_error: string | null,
  *   broken: string | null }} Channel
@@ -16,13 +16,18 @@
  * @typedef {'leader' | 'deposed' | 'follower' | 'candidate' | 'learner' | 'paused' | 'killed' | 'stopped'} Role
  */
 
-/** Counts a Region's voters, and those that are not known to be down. @param {RegionReport} region */
+/**
+ * Counts a Region's voters, and those that are not known to be down. Of a joint configuration, it counts the set that
+ * is closer to losing its majority.
+ * @param {RegionReport} region
+ */
 function countVoters({ nodes }) {
   const reports = nodes.flatMap(({ status }) => (status?.voters?.length ? [status] : []));
   const newest = reports.find(({ role }) => role === 'leader') ?? reports[0];
-  const voters = newest?.voters ?? nodes.map(({ id }) => id);
-  const down = nodes.filter(({ id, condition, status }) => voters.includes(id) && (condition !== 'running' || status?.stopped));
-  return { all: voters.length, running: voters.length - down.length };
+  const sets = newest?.voter_sets ?? [newest?.voters ?? nodes.map(({ id }) => id)];
+  const down = nodes.filter(({ condition, status }) => condition !== 'running' || status?.stopped).map(({ id }) => id);
+  const counts = sets.map((voters) => ({ all: voters.length, running: voters.filter((id) => !down.includes(id)).length }));
+  return counts.reduce((one, other) => (other.running * 2 - other.all < one.running * 2 - one.all ? other : one));
 }
 
 /**

@@ -42,6 +42,7 @@ impl ClusterSample {
                     "leader": status.leader,
                     "stopped": status.stopped,
                     "voters": status.voters,
+                    "voter_sets": status.voter_sets,
                 })
             })
         })

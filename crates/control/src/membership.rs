@@ -269,17 +269,20 @@ fn check_majority(
             region: region.clone(),
         });
     };
-    let responds = |id: &NodeId| {
-        let status = statuses.iter().find(|status| status.node == *id);
+    let responds = |id: NodeId| {
+        let status = statuses.iter().find(|status| status.node == id);
         status.is_some_and(|status| status.stopped.is_none())
     };
-    let voters = &best_informed.voters;
-    let down: Vec<NodeId> = voters.iter().copied().filter(|id| !responds(id)).collect();
-    if down.len() * 2 >= voters.len() {
+    let voters = best_informed.voter_sets();
+    let down: Vec<NodeId> = voters
+        .all()
+        .into_iter()
+        .filter(|id| !responds(*id))
+        .collect();
+    if !voters.is_quorum(responds) {
         return Err(SupervisorError::NoQuorum {
             region: region.clone(),
-            unreachable: down.len(),
-            voters: voters.len(),
+            voters,
             down,
         });
     }
@@ -289,9 +292,12 @@ fn check_majority(
         });
     }
     // A majority of the voters that remain after the removal must respond as well.
-    if let Some(node) = leaving.filter(|node| voters.contains(&node.id)) {
+    if let Some(node) = leaving {
         let down: Vec<NodeId> = down.into_iter().filter(|id| *id != node.id).collect();
-        if down.len() * 2 >= voters.len() - 1 && voters.len() > 1 {
+        if voters
+            .without(node.id)
+            .is_some_and(|rest| !rest.is_quorum(responds))
+        {
             return Err(SupervisorError::WouldLoseQuorum {
                 region: region.clone(),
                 node: node.clone(),
@@ -360,6 +366,16 @@ mod tests {
             let message = check(up, leader, leaving).unwrap_err();
             assert!(message.contains(expected), "{up:?}, {leaving:?}: {message}");
         }
+        // Two of three voters are no quorum of a joint configuration that needs the third.
+        let mut statuses = [
+            status(1, "follower", &[1, 2, 3]),
+            status(2, "leader", &[1, 2, 3]),
+        ];
+        statuses[1].voter_sets = serde_json::from_value(json!([[1, 2, 3], [2, 3]])).unwrap();
+        let message = check_majority(&region, &statuses, None)
+            .unwrap_err()
+            .to_string();
+        assert!(message.contains("us-east-1/3 first"), "{message}");
         // A new node that knows no voters does not count as responding.
         let new_node = status(4, "learner", &[]);
         let message = check_majority(&region, &[new_node], None)

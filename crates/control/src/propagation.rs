@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_consensus::Voters;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, FaultScope};
 use keyrum_service::{NextMessage, Propagation, PropagationQuery};
@@ -257,11 +258,11 @@ impl<'i> PropagationWatcher<'i> {
                 .any(|(other, _, fault)| other == node && is_isolation(fault))
         });
         for region in BTreeSet::from_iter(admins.keys().map(|node| &node.region)) {
-            let (up, all) = (
-                nodes.iter().filter(|node| node.region == *region).count(),
-                admins.keys().filter(|node| node.region == *region).count(),
-            );
-            if up * 2 <= all {
+            let id_in_region = |node: &NodeName| (node.region == *region).then_some(node.id);
+            let up: Vec<_> = nodes.iter().filter_map(id_in_region).collect();
+            let voters: Voters = admins.keys().filter_map(id_in_region).collect();
+            if !voters.is_quorum(|id| up.contains(&id)) {
+                let (up, all) = (up.len(), voters.all().len());
                 let cause = format!("{up} of its {all} nodes are running and connected");
                 return Err(PropagationError::NoQuorum {
                     region: region.clone(),

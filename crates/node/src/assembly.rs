@@ -93,7 +93,7 @@ pub fn check_data(data_dir: &DataDir, require_all: bool) -> Result<(), NodeError
         if missing.is_empty() {
             continue;
         }
-        if missing.len() * 2 >= node_count {
+        if !data_dir.is_quorum(&region.name, |node| !missing.contains(node)) {
             return Err(NodeError::QuorumDataMissing {
                 region: region.name.clone(),
                 missing: missing.len(),

@@ -58,7 +58,7 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
 
 impl Inner {
     /// Waits until this node leads a group that has other members. Returns false once openraft has stopped.
-    async fn wait_for_followers(&self) -> bool {
+    pub(crate) async fn wait_for_followers(&self) -> bool {
         let (mut metrics, me) = (self.raft.server_metrics(), self.config.node);
         let mut leaders = self.leadership.watch_leader();
         // A follower's metrics change with every message from its leader, so only a leader waits for them.

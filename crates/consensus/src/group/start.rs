@@ -26,6 +26,7 @@ use crate::group::config::{GroupConfig, StartError};
 use crate::group::node_identity::RequestIdGenerator;
 use crate::group::{Group, Inner, Raft, domain_key_check, node_identity};
 use crate::history::backfill;
+use crate::membership;
 use crate::propose::proposer::Proposer;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::monitor::monitor;
@@ -370,6 +371,7 @@ impl Inner {
         tasks.spawn_background(backfill::fill_forever(self.clone(), closing()));
         tasks.spawn_background(heartbeat::watch(self.clone(), closing()));
         tasks.spawn_background(timer::watch(self.clone(), closing()));
+        tasks.spawn_background(membership::finish_changes(self.clone(), closing()));
         tasks.spawn_background(readiness::watch(self.clone(), closing()));
         if plan.has_voted && !plan.is_multi_host_restore {
             self.allow_elections_later();

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
 use crate::history::search::HistoryStatus;
+use crate::membership::voters::Voters;
 use crate::readiness::{Cause, NotReady};
 
 /// A node's role in its Raft group.
@@ -61,6 +62,9 @@ pub struct NodeStatus {
     pub purged: Option<LogIndex>,
     /// The members that vote.
     pub voters: Vec<NodeId>,
+    /// The same members as one set, or as two in a joint configuration. [`Self::voter_sets`] also covers older versions.
+    #[serde(default)]
+    pub voter_sets: Option<Voters>,
     /// The members that do not vote.
     pub learners: Vec<NodeId>,
     /// The number of KMS keys in its state.
@@ -134,6 +138,12 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Returns the voters that a quorum is counted from. An older version reports a joint configuration as one set.
+    pub fn voter_sets(&self) -> Voters {
+        let as_one_set = || self.voters.iter().copied().collect();
+        self.voter_sets.clone().unwrap_or_else(as_one_set)
+    }
+
     /// Adds the audit trail's error, if any. A node that cannot write audit records is not ready.
     pub fn with_audit_error(mut self, error: Option<String>) -> Self {
         if let Some(error) = &error {
@@ -261,6 +271,7 @@ impl Group {
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
             voters: membership.voter_ids().collect(),
+            voter_sets: Some(Voters::of(membership)),
             learners: membership.non_write_voter_ids().collect(),
             keys: view.state.total_keys(),
             keys_by_state: {

@@ -9,12 +9,12 @@ use keyrum_peers::Links;
 use keyrum_runtime::World;
 use keyrum_store::{SimDisk, Store, StoreConfig};
 use keyrum_types::NodeId;
-use openraft::RaftState;
+use openraft::{EntryPayload, RaftState};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::raft::types::TypeConfig;
-use crate::{Group, GroupConfig, ReadMode};
+use crate::raft::types::{Membership, Peer, TypeConfig};
+use crate::{Group, GroupConfig, ReadMode, Voters};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -90,4 +90,38 @@ async fn a_learner_is_promoted_before_the_metrics_show_it() {
     );
     learner.shutdown_without_handover().await;
     leader.shutdown_without_handover().await;
+}
+
+/// Catches a joint configuration that outlives the leader who wrote it, and one that the status shows as one set.
+#[tokio::test(flavor = "current_thread")]
+async fn a_new_leader_finishes_an_interrupted_removal() {
+    let groups = [start(1).await, start(2).await, start(3).await];
+    let [leader, followers @ ..] = &groups;
+    let addr = |group: &Group| group.peer_addr().to_string();
+    for group in followers {
+        leader.add_learner(group.node(), addr(group)).await.unwrap();
+        leader.promote(group.node()).await.unwrap();
+    }
+    // End the leader's own tasks, so that it writes only the first entry of its removal.
+    leader.inner.shutdown.close();
+    let nodes = groups
+        .iter()
+        .map(|group| (group.node(), Peer { addr: addr(group) }));
+    let sets = vec![[1, 2, 3].into(), [2, 3].into()];
+    let joint = Membership::new(sets, BTreeMap::from_iter(nodes)).unwrap();
+    let raft = &leader.inner.raft;
+    raft.append_membership(joint.clone(), EntryPayload::Blank, [])
+        .await
+        .unwrap();
+    assert_eq!(leader.status().voter_sets(), Voters::of(&joint));
+    leader.crash().await;
+
+    for group in followers {
+        let wait = group.inner.raft.wait(Some(TIMEOUT));
+        wait.voter_ids([2, 3], "the removal finishes")
+            .await
+            .unwrap();
+        assert_eq!(group.status().voter_sets(), Voters::from_iter([2, 3]));
+        assert_eq!(group.members(), [2, 3].into());
+    }
 }

@@ -19,6 +19,7 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
 
 use crate::group::config::StartError;
+use crate::membership::voters::Voters;
 use crate::raft::format;
 use crate::raft::types::{EncodedProposal, Entry, LogId, Peer, Vote};
 use crate::recovery::data_loss;
@@ -28,7 +29,9 @@ use crate::snapshot::SnapshotHeader;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredGroupInfo {
     /// The voters of the latest stored membership.
-    pub voters: BTreeSet<NodeId>,
+    pub voters: Voters,
+    /// The voters of the latest membership that the node knows to be committed.
+    pub committed_voters: Voters,
     /// The index of the last log entry, or `None` if the node has no data.
     pub last_log: Option<LogIndex>,
     /// The term and node of the leader that wrote the last entry.
@@ -43,25 +46,30 @@ pub(crate) fn storage_error(error: impl std::fmt::Display) -> StartError {
 /// Reads the membership and log position from a stopped node's store. The store must not be in use elsewhere.
 pub fn read_group_info(store: &Store) -> Result<StoredGroupInfo, StartError> {
     data_loss::check_no_marker(store)?;
-    let mut voters = BTreeSet::new();
+    let mut voters = Voters::default();
     if let Some(reader) = store.latest_snapshot()? {
         let header: SnapshotHeader = codec::decode(reader.meta()).map_err(storage_error)?;
-        voters = header
-            .meta
-            .last_membership
-            .membership()
-            .voter_ids()
-            .collect();
+        voters = Voters::of(header.meta.last_membership.membership());
     }
+    let mut committed_voters = voters.clone();
+    let committed = store
+        .committed()?
+        .map(|bytes| format::decode::<LogId>(&bytes));
+    let committed = committed.transpose().map_err(storage_error)?;
     for row in store.read_log(0, u64::MAX, usize::MAX)? {
         let entry: Entry = format::decode(&row.bytes).map_err(storage_error)?;
         if let EntryPayload::Membership(membership) = entry.payload {
-            voters = membership.voter_ids().collect();
+            // A leader changes the membership only once the previous one is committed.
+            committed_voters = std::mem::replace(&mut voters, Voters::of(&membership));
+            if Some(entry.log_id) <= committed {
+                committed_voters = voters.clone();
+            }
         }
     }
     let last = last_log_id(store)?;
     Ok(StoredGroupInfo {
         voters,
+        committed_voters,
         last_log: last.map(|id| id.index),
         last_log_leader: last.map(|id| (id.leader_id.term, id.leader_id.node_id)),
     })

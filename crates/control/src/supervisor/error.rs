@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyrum_consensus::Voters;
 use keyrum_node::data::DataError;
 use keyrum_peers::NodeName;
 use keyrum_store::StoreError;
@@ -135,14 +136,15 @@ pub enum SupervisorError {
     #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
     NoNodeResponds { region: Region },
     #[error(
-        "nothing was changed: {region} has no quorum, because {unreachable} of its {voters} voters do not respond; start \
+        "nothing was changed: {region} has no quorum, because {} of its {} voters do not respond; start \
          {} first (under `keyrum cluster up`, use `keyrum cluster restart` or `keyrum cluster resume`)",
+        down.len(),
+        voters.all().len(),
         format_nodes(region, down)
     )]
     NoQuorum {
         region: Region,
-        unreachable: usize,
-        voters: usize,
+        voters: Voters,
         down: Vec<NodeId>,
     },
     #[error(

@@ -201,15 +201,16 @@ impl Supervisor {
                 .collect()
         };
         let group = GroupStatus::with_quorum(region, admins, leaving).await;
-        let missing = self.data_dir().nodes_with_lost_data(region).len();
+        let missing = self.data_dir().nodes_with_lost_data(region);
+        let has_data = |id| missing.iter().all(|node| node.id != id);
         match group {
             // A majority has lost its data, so the usual advice to restart the nodes would not help.
-            Err(SupervisorError::NoQuorum { voters, .. }) if missing * 2 >= voters => {
+            Err(SupervisorError::NoQuorum { voters, .. }) if !voters.is_quorum(has_data) => {
                 let region = region.clone();
                 Err(SupervisorError::QuorumDataMissing {
                     region,
-                    missing,
-                    voters,
+                    missing: missing.len(),
+                    voters: voters.all().len(),
                 })
             }
             group => group,

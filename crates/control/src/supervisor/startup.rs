@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
+use keyrum_consensus::Voters;
 use keyrum_consensus::readiness::Cause;
 use keyrum_node::data::DataSnapshot;
 use keyrum_node::key_stores::MockKeyStores;
@@ -403,17 +404,20 @@ impl Supervisor {
         region: &Region,
     ) -> Result<(), SupervisorError> {
         let nodes = self.nodes_of(region);
-        let mut exited = 0;
+        let mut exited = Vec::new();
         for node in &nodes {
             let slot = self.slot(node)?.lock_owned().await;
-            exited += usize::from(matches!(slot.state, ProcessState::Exited(_)));
+            if matches!(slot.state, ProcessState::Exited(_)) {
+                exited.push(node.id);
+            }
         }
-        if exited * 2 < nodes.len() {
+        let voters: Voters = nodes.iter().map(|node| node.id).collect();
+        if voters.is_quorum(|id| !exited.contains(&id)) {
             return Ok(());
         }
         Err(SupervisorError::TooManyExited {
             region: region.clone(),
-            exited,
+            exited: exited.len(),
             nodes: nodes.len(),
             dir: self.data_dir().root().join(region.as_str()),
         })

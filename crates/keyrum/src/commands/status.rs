@@ -111,14 +111,14 @@ fn problem_line(node: &NodeReport) -> Option<String> {
     })
 }
 
-/// Returns whether a majority of a Region's voters respond. The survivors of a quorum loss stay ready for some seconds.
+/// Returns whether a quorum of a Region's voters responds. The survivors of a quorum loss stay ready for some seconds.
 fn has_quorum(nodes: &[NodeReport]) -> bool {
     let statuses = || nodes.iter().filter_map(|node| node.status.as_ref());
     statuses()
         .max_by_key(|status| status.applied)
         .is_some_and(|newest| {
-            let responding = statuses().filter(|status| newest.voters.contains(&status.node));
-            responding.count() * 2 > newest.voters.len()
+            let responds = |id| statuses().any(|status| status.node == id);
+            newest.voter_sets().is_quorum(responds)
         })
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use keyrum_consensus::Voters;
 use keyrum_crypto::RegionPublicKey;
 use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
@@ -125,6 +126,18 @@ impl DataDir {
         let mut nodes = self.nodes();
         nodes.retain(|node| node.region == *region && self.has_lost_data(node));
         nodes
+    }
+
+    /// Returns whether the nodes that satisfy `is_present` are a quorum of a Region's recorded nodes.
+    pub(crate) fn is_quorum(
+        &self,
+        region: &Region,
+        is_present: impl Fn(&NodeName) -> bool,
+    ) -> bool {
+        let mut nodes = self.nodes();
+        nodes.retain(|node| node.region == *region);
+        let voters: Voters = nodes.iter().map(|node| node.id).collect();
+        voters.is_quorum(|id| nodes.iter().any(|node| node.id == id && is_present(node)))
     }
 
     /// Returns whether a node has a store. This checks for the `mark` file, which a store creates before it writes any

@@ -143,7 +143,11 @@ impl QuorumLoss<'_> {
             region: self.survivor.region.clone(),
             id: *id,
         };
-        self.survivor_group.voters.iter().map(node_name).collect()
+        let group = &self.survivor_group;
+        let mut voters = group.voters.all();
+        // The survivor may have been removing itself when the other nodes were lost.
+        voters.extend(group.committed_voters.all().take(&self.survivor.id));
+        voters.iter().map(node_name).collect()
     }
 
     /// Detects a rerun: the survivor is already the only voter, and each lost node is or was in the same Region.
@@ -157,7 +161,8 @@ impl QuorumLoss<'_> {
                 data_dir.node(other).is_some() || region.removed.contains(&other.id)
             })
         };
-        self.survivor_group.voters == BTreeSet::from([node.id]) && self.lost.iter().all(was_member)
+        self.survivor_group.voters.all() == BTreeSet::from([node.id])
+            && self.lost.iter().all(was_member)
     }
 
     /// Fails if any evidence speaks against forcing a quorum. Returns the nodes that forcing it removes.
@@ -189,7 +194,8 @@ impl QuorumLoss<'_> {
         // A Region that still has a quorum must keep it.
         let voters = voters.len();
         let remaining = voters - lost_voters.len();
-        if remaining * 2 > voters {
+        let remains = |id| lost_voters.iter().all(|lost| lost.id != id);
+        if self.survivor_group.voters.is_quorum(remains) {
             return Err(ForceQuorumError::QuorumRemains { remaining, voters }.into());
         }
         // Each remaining voter must be available, and must not have a more recent log than the survivor.
@@ -254,10 +260,10 @@ impl QuorumLoss<'_> {
                 .status()
                 .await
             {
-                Ok(status) => status.voters.into_iter().collect(),
+                Ok(status) => status.voter_sets(),
                 Err(_) => read_group_info(&open_store(self.data_dir, other)?)?.voters,
             };
-            if voters.contains(&other.id) {
+            if voters.all().contains(&other.id) {
                 self.check_not_newer(other, end)?;
             }
         }

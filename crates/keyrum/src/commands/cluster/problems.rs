@@ -31,7 +31,7 @@ fn describe_backlog(region: &Region, channel: &ChannelStatus) -> String {
 pub(super) fn describe_problems(reports: &[NodeReport], now: UnixMillis) -> String {
     describe_node_problems(reports, now)
         + &describe_region_problems(reports)
-        + &describe_non_voters(reports)
+        + &describe_membership(reports)
 }
 
 /// Describes why nodes have exited or are not ready, clock jumps, and problems with key files and certificates.
@@ -115,11 +115,24 @@ fn leader_status<'r>(reports: &'r [NodeReport], region: &Region) -> Option<&'r N
         .max_by_key(|status| (status.term, status.leader == Some(status.node), status.node))
 }
 
-/// Describes the nodes that are not voters, because their addition or removal is unfinished.
-pub(super) fn describe_non_voters(reports: &[NodeReport]) -> String {
+/// Describes the nodes whose addition or removal is unfinished.
+pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
     let describe = |report: &NodeReport| {
         let node: NodeName = report.node.parse().ok()?;
         let leader = leader_status(reports, &node.region)?;
+        if let Some((before, after)) = leader.voter_sets().unfinished_change()
+            && before.contains(&node.id) != after.contains(&node.id)
+        {
+            let change = if after.contains(&node.id) {
+                "addition"
+            } else {
+                "removal"
+            };
+            return Some(format!(
+                "{node}: its {change} is unfinished, so a quorum needs a majority of the nodes {before:?} and of the \
+                 nodes {after:?}; start those nodes, and their leader finishes the change\n"
+            ));
+        }
         // The set of voters is not known until there is a leader.
         if leader.leader.is_none() || leader.voters.contains(&node.id) {
             return None;

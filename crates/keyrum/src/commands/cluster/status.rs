@@ -8,7 +8,7 @@ use keyrum_control::status::NodeReport;
 use keyrum_node::output;
 use keyrum_runtime::World;
 
-use super::problems::{describe_non_voters, describe_problems};
+use super::problems::{describe_membership, describe_problems};
 use super::{live_status, readiness};
 use crate::{Failure, cli, selection};
 
@@ -48,8 +48,8 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     }
     if check {
         ready?;
-        let non_voters = describe_non_voters(&reports);
-        let mut problems = non_voters
+        let membership = describe_membership(&reports);
+        let mut problems = membership
             .lines()
             .chain(region_differences.iter().map(String::as_str));
         if let Some(problem) = problems.next() {

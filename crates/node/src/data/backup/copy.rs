@@ -118,13 +118,14 @@ impl DataDir {
         // A copy is useless without each Region's key files and the data of a majority of its nodes.
         for region in &self.record.regions {
             self.check_key_files_complete(&region.name)?;
-            let missing = self.nodes_with_lost_data(&region.name).len();
+            let missing = self.nodes_with_lost_data(&region.name);
             let nodes = region.nodes.len();
-            if missing * 2 >= nodes && missing > 0 {
+            if !missing.is_empty() && !self.is_quorum(&region.name, |node| !missing.contains(node))
+            {
                 let region = region.name.clone();
                 return Err(DataError::QuorumDataMissing {
                     region,
-                    missing,
+                    missing: missing.len(),
                     nodes,
                 });
             }

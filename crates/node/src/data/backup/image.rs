@@ -311,7 +311,9 @@ impl DataDir {
         for region in &self.record.regions {
             // Use the node with the most up-to-date log. Among a majority, that log has every committed entry.
             let (intact, problem) = self.stored_logs(&region.name);
-            let has_majority = intact.len() * 2 > region.nodes.len();
+            let has_majority = self.is_quorum(&region.name, |node| {
+                intact.iter().any(|(_, has_log)| has_log == node)
+            });
             let newest = intact
                 .into_iter()
                 .max()
