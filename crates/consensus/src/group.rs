@@ -29,6 +29,7 @@ use crate::history::HistoryEntry;
 use crate::membership::voters::Voters;
 use crate::multi_region::remote_regions::RemoteRegions;
 use crate::propose::proposer::Proposer;
+use crate::raft::purges::Purges;
 use crate::raft::types::{Metrics, TypeConfig};
 use crate::reads::rounds::Reads;
 use crate::rpc::peer_directory::PeerDirectory;
@@ -74,6 +75,7 @@ pub(crate) struct Inner {
     pub(crate) leadership: Leadership,
     pub(crate) bootstrap: Bootstrap,
     pub(crate) snapshots: Snapshots,
+    pub(crate) purges: Purges,
     pub(crate) shutdown: Shutdown,
     pub(crate) remote_regions: RemoteRegions,
 }

@@ -10,9 +10,9 @@
 //! from memory. This is safe, because a follower stops confirming the old leader as soon as it starts to save another
 //! vote, and the quorum that elects a new leader overlaps every other quorum.
 //!
-//! openraft's own check is a heartbeat, which waits while the leader or the follower saves a vote or purges its log. It
-//! is the fallback if the leader has not yet applied an entry of its term, or if no quorum confirms Keyrum's check, for
-//! example because the peers run an older version.
+//! openraft's own check is a heartbeat, which waits while the leader or the follower saves a vote or truncates its log.
+//! It is the fallback if the leader has not yet applied an entry of its term, or if no quorum confirms Keyrum's check,
+//! for example because the peers run an older version.
 //!
 //! Trade-off: unlike a heartbeat, the check neither renews the lease nor sends the commit index to followers.
 //!

@@ -164,6 +164,7 @@ impl Group {
         while metrics.borrow_and_update().purged.map(|id| id.index) < Some(at) {
             metrics.changed().await.ok()?;
         }
+        inner.purges.finished().await;
         Some(())
     }
 

@@ -12,7 +12,7 @@
 //! quorum, it pauses again for twice as long, because followers may have a longer election timeout.
 //!
 //! openraft's `quorum_loss_probe_interval` is not used. It relies on heartbeat responses, which wait while the follower
-//! saves a vote or purges its log, so a slow disk would depose a healthy leader.
+//! saves a vote or truncates its log, so a slow disk would depose a healthy leader.
 
 use std::sync::Arc;
 use std::time::Duration;

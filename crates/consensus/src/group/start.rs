@@ -298,7 +298,7 @@ impl Inner {
             opened.map_err(|error| StartError::Storage(error.to_string()))?
         };
         let log = LogStorage::new(store.clone(), world.blocking);
-        let vote_tracker = log.vote_tracker();
+        let (vote_tracker, purges) = (log.vote_tracker(), log.purges());
         let directory = PeerDirectory::new(&config, links.clone(), world.clone());
         // A restarted node must not stand for election yet.
         let enable_elections = !plan.has_voted;
@@ -327,6 +327,7 @@ impl Inner {
             leadership: Leadership::new(vote_tracker, plan.has_voted, restart_hold),
             bootstrap: Bootstrap::new(plan.is_newcomer),
             snapshots: Default::default(),
+            purges,
             shutdown: Default::default(),
             remote_regions: Default::default(),
             config,

@@ -269,7 +269,7 @@ impl Group {
             digest: view.state.digest().to_string(),
             digest_index: view.index,
             snapshot: metrics.snapshot.map(|id| id.index),
-            purged: metrics.purged.map(|id| id.index),
+            purged: inner.store.log_range().purged,
             voters: membership.voter_ids().collect(),
             voter_sets: Some(Voters::of(membership)),
             learners: membership.non_write_voter_ids().collect(),

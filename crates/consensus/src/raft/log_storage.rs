@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::election::vote_tracker::VoteTracker;
 use crate::raft::format;
+use crate::raft::purges::Purges;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::rpc::pacer::BATCH_BYTES_MAX;
 
@@ -23,6 +24,7 @@ pub(crate) struct LogStorage {
     store: Store,
     blocking: Blocking,
     vote_tracker: VoteTracker,
+    purges: Purges,
     /// When the last pending sync of a slow simulated disk completes.
     simulated_sync_until: Option<Instant>,
 }
@@ -33,6 +35,7 @@ impl LogStorage {
             store,
             blocking,
             vote_tracker: VoteTracker::default(),
+            purges: Purges::default(),
             simulated_sync_until: None,
         }
     }
@@ -41,6 +44,10 @@ impl LogStorage {
     /// tracker.
     pub(crate) fn vote_tracker(&self) -> VoteTracker {
         self.vote_tracker.clone()
+    }
+
+    pub(crate) fn purges(&self) -> Purges {
+        self.purges.clone()
     }
 
     /// Returns when a sync that starts now completes on a slow simulated disk, or `None` if it needs no delay. Syncs
@@ -141,6 +148,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        self.purges.finished().await;
         let purged = decode_id(self.store.purged_id())?;
         let last = decode_id(self.store.last_id())?;
         Ok(LogState {
@@ -208,21 +216,28 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let index = last.map(|id| id.index);
         let id = last.map(|id| format::encode(&id));
+        self.purges.finished().await;
         self.blocking(move |store| store.truncate_after(index, id))
             .await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
         let id = format::encode(&through);
-        self.blocking(move |store| {
-            let last = store.log_range().last;
-            if last.is_some_and(|last| through.index <= last) {
-                store.purge_through(through.index, id)
-            } else {
-                // A snapshot that is ahead of the log was installed.
-                store.reset_log_to_snapshot(through.index, id)
+        if Some(through.index) > self.store.log_range().last {
+            // A snapshot that is ahead of the log was installed, and the next append follows it.
+            self.purges.finished().await;
+            return self
+                .blocking(move |store| store.reset_log_to_snapshot(through.index, id))
+                .await;
+        }
+        let log = self.clone();
+        self.purges.enqueue(async move {
+            let purged = log.blocking(move |store| store.purge_through(through.index, id));
+            // The store remembers a disk error, and the node then stops.
+            if let Err(error) = purged.await {
+                tracing::debug!(%error, "cannot purge the Raft log");
             }
-        })
-        .await
+        });
+        Ok(())
     }
 }
