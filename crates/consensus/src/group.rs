@@ -29,6 +29,7 @@ use crate::history::HistoryEntry;
 use crate::membership::voters::Voters;
 use crate::multi_region::remote_regions::RemoteRegions;
 use crate::propose::proposer::Proposer;
+use crate::raft::pending_writes::PendingWrites;
 use crate::raft::purges::Purges;
 use crate::raft::types::{Metrics, TypeConfig};
 use crate::reads::rounds::Reads;
@@ -76,6 +77,7 @@ pub(crate) struct Inner {
     pub(crate) bootstrap: Bootstrap,
     pub(crate) snapshots: Snapshots,
     pub(crate) purges: Purges,
+    pub(crate) pending_writes: PendingWrites,
     pub(crate) shutdown: Shutdown,
     pub(crate) remote_regions: RemoteRegions,
 }

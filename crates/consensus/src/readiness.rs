@@ -5,6 +5,7 @@
 //! every request it receives.
 
 mod contact;
+pub(crate) mod hung_disk;
 mod skew;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -33,7 +34,7 @@ pub enum Cause {
     Stopped,
     /// It has no two-way contact with a leader that a quorum follows.
     Quorum,
-    /// Its disk is full or has failed.
+    /// Its disk is full, has failed, or does not finish its syncs.
     Disk,
     /// It does not apply log entries in time.
     Lag,
@@ -165,6 +166,12 @@ impl Group {
         let has_quorum = contact_failure
             .as_ref()
             .is_none_or(|why| why.cause != Cause::Quorum);
+        // A hung disk also keeps a node from following a new leader. Only a leader reports a lost quorum first.
+        if let Some(hung) =
+            hung_disk::not_ready_reason(inner).filter(|_| has_quorum || !self.is_leader())
+        {
+            return Some(hung);
+        }
         if has_quorum && monitor.disk_full.load(Ordering::Relaxed) {
             let reason = "its disk is full; free some space in the data directory's file system";
             return Some(Cause::Disk.because(reason));
@@ -215,5 +222,6 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
         _ = stop.wait_for(Option::is_some) => {}
         () = contact::watch(&inner) => {}
         () = skew::watch(&inner) => {}
+        () = hung_disk::watch(&inner) => {}
     }
 }

@@ -341,7 +341,7 @@ impl Inner {
             // `lease_term` is set once this node has applied the first entry of that term.
             && metrics.current_term == self.reads.lease_term()
             // After a leadership transfer or a removal, another node can lead before the lease expires.
-            && !self.leadership.is_transferring()
+            && !self.leadership.is_transferring(metrics.current_term)
             && membership.get_joint_config().iter().all(|voters| voters.contains(&me))
             && acked.elapsed() < period
     }

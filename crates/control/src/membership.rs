@@ -271,7 +271,7 @@ fn check_majority(
     };
     let responds = |id: NodeId| {
         let status = statuses.iter().find(|status| status.node == id);
-        status.is_some_and(|status| status.stopped.is_none())
+        status.is_some_and(NodeStatus::can_acknowledge)
     };
     let voters = best_informed.voter_sets();
     let down: Vec<NodeId> = voters

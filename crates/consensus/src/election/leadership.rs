@@ -17,7 +17,8 @@ pub(crate) struct Leadership {
     leader_changes: AtomicU64,
     contact: LeaderContact,
     votes: VoteTracker,
-    is_transferring: AtomicBool,
+    /// The last term whose leadership this node has begun to transfer, or 0.
+    transferred_term: AtomicU64,
     heartbeats_paused: AtomicBool,
     /// When this node started, if it had voted in an earlier run.
     restarted_at: Option<Instant>,
@@ -34,7 +35,7 @@ impl Leadership {
             leader_changes: AtomicU64::new(0),
             contact: LeaderContact::default(),
             votes,
-            is_transferring: AtomicBool::new(false),
+            transferred_term: AtomicU64::new(0),
             heartbeats_paused: AtomicBool::new(false),
             restarted_at: has_voted.then(Instant::now),
             restart_hold,
@@ -76,13 +77,13 @@ impl Leadership {
         &self.votes
     }
 
-    /// Records that this node has started to transfer its leadership, which ends its leases for good.
-    pub(crate) fn begin_transfer(&self) {
-        self.is_transferring.store(true, Ordering::Release);
+    /// Records that this node has started to transfer its leadership, which ends its leases in that term.
+    pub(crate) fn begin_transfer(&self, term: u64) {
+        self.transferred_term.fetch_max(term, Ordering::Release);
     }
 
-    pub(crate) fn is_transferring(&self) -> bool {
-        self.is_transferring.load(Ordering::Acquire)
+    pub(crate) fn is_transferring(&self, term: u64) -> bool {
+        self.transferred_term.load(Ordering::Acquire) >= term
     }
 
     /// Returns whether this leader has lost its quorum and pauses its heartbeats. See the `heartbeat` module.

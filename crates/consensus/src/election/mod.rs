@@ -12,5 +12,6 @@ pub(crate) mod leader_contact;
 mod restart_tests;
 pub(crate) mod timer;
 pub(crate) mod timing;
+mod transfer;
 pub(crate) mod vote_hold;
 pub(crate) mod vote_tracker;

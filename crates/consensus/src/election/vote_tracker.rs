@@ -40,6 +40,12 @@ impl VoteTracker {
         lock(&self.0).vote
     }
 
+    /// Returns whether this node has voted for another leader since `published`, the vote in openraft's metrics.
+    /// openraft publishes no metrics while it saves a vote, which on a hung disk is forever.
+    pub(crate) fn has_superseded(&self, published: &Vote) -> bool {
+        self.current_vote() > Some((published.leader_id.term, published.leader_id.node_id))
+    }
+
     /// Records the vote that was read from the disk, unless a later one is known.
     pub(crate) fn restore(&self, vote: &Vote) {
         let term_and_node = (vote.leader_id.term, vote.leader_id.node_id);

@@ -299,6 +299,7 @@ impl Inner {
         };
         let log = LogStorage::new(store.clone(), world.blocking);
         let (vote_tracker, purges) = (log.vote_tracker(), log.purges());
+        let pending_writes = log.pending_writes();
         let directory = PeerDirectory::new(&config, links.clone(), world.clone());
         // A restarted node must not stand for election yet.
         let enable_elections = !plan.has_voted;
@@ -328,6 +329,7 @@ impl Inner {
             bootstrap: Bootstrap::new(plan.is_newcomer),
             snapshots: Default::default(),
             purges,
+            pending_writes,
             shutdown: Default::default(),
             remote_regions: Default::default(),
             config,

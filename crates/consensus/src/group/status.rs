@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::group::Group;
 use crate::history::search::HistoryStatus;
 use crate::membership::voters::Voters;
+use crate::readiness::hung_disk::UNSYNCED_AGE_MAX;
 use crate::readiness::{Cause, NotReady};
 
 /// A node's role in its Raft group.
@@ -114,6 +115,9 @@ pub struct NodeStatus {
     /// How far its host's clock is ahead of the majority's, in milliseconds; negative if it is behind.
     #[serde(default)]
     pub clock_skew_ms: i64,
+    /// How long its oldest unsynced log entry or vote has been waiting for the disk, in milliseconds.
+    #[serde(default)]
+    pub oldest_unsynced_ms: u64,
     /// The jump of its clock, in milliseconds, that suspends deletion and expiry until an operator accepts it.
     #[serde(default)]
     pub unconfirmed_clock_jump_ms: Option<u64>,
@@ -142,6 +146,11 @@ impl NodeStatus {
     pub fn voter_sets(&self) -> Voters {
         let as_one_set = || self.voters.iter().copied().collect();
         self.voter_sets.clone().unwrap_or_else(as_one_set)
+    }
+
+    /// Returns whether the node can store log entries, and so counts toward a quorum.
+    pub fn can_acknowledge(&self) -> bool {
+        self.stopped.is_none() && u128::from(self.oldest_unsynced_ms) < UNSYNCED_AGE_MAX.as_millis()
     }
 
     /// Adds the audit trail's error, if any. A node that cannot write audit records is not ready.
@@ -233,7 +242,13 @@ impl Group {
     /// Returns this node's status. The fields that only higher layers know, such as `process`, are left empty.
     pub fn status(&self) -> NodeStatus {
         let inner = &self.inner;
-        let metrics = inner.raft.metrics().borrow_watched().clone();
+        let mut metrics = inner.raft.metrics().borrow_watched().clone();
+        if inner.leadership.votes().has_superseded(&metrics.vote) {
+            metrics.current_leader = None;
+            if metrics.state == ServerState::Leader {
+                metrics.state = ServerState::Follower;
+            }
+        }
         let view = inner.shared.view();
         let stopped = inner.shutdown.stop_reason();
         let role = role_of(metrics.state, stopped.is_some());
@@ -243,6 +258,7 @@ impl Group {
             ready: Some(not_ready.is_none()),
             not_ready,
             clock_skew_ms: inner.readiness.clock_skew_ms(),
+            oldest_unsynced_ms: inner.pending_writes.oldest_age().as_millis() as u64,
             unconfirmed_clock_jump_ms: self
                 .unconfirmed_clock_jump()
                 .map(|jump| jump.as_millis() as u64),

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::election::vote_tracker::VoteTracker;
 use crate::raft::format;
+use crate::raft::pending_writes::PendingWrites;
 use crate::raft::purges::Purges;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::rpc::pacer::BATCH_BYTES_MAX;
@@ -25,6 +26,7 @@ pub(crate) struct LogStorage {
     blocking: Blocking,
     vote_tracker: VoteTracker,
     purges: Purges,
+    pending_writes: PendingWrites,
     /// When the last pending sync of a slow simulated disk completes.
     simulated_sync_until: Option<Instant>,
 }
@@ -36,6 +38,7 @@ impl LogStorage {
             blocking,
             vote_tracker: VoteTracker::default(),
             purges: Purges::default(),
+            pending_writes: PendingWrites::default(),
             simulated_sync_until: None,
         }
     }
@@ -48,6 +51,10 @@ impl LogStorage {
 
     pub(crate) fn purges(&self) -> Purges {
         self.purges.clone()
+    }
+
+    pub(crate) fn pending_writes(&self) -> PendingWrites {
+        self.pending_writes.clone()
     }
 
     /// Returns when a sync that starts now completes on a slow simulated disk, or `None` if it needs no delay. Syncs
@@ -84,6 +91,15 @@ impl LogStorage {
         rows.iter()
             .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
             .collect()
+    }
+
+    /// Runs a store operation that waits for a sync.
+    async fn write(
+        &self,
+        call: impl FnOnce(&Store) -> Result<(), StoreError> + Send + 'static,
+    ) -> Result<(), io::Error> {
+        let _pending = self.pending_writes.begin();
+        self.blocking(call).await
     }
 
     /// Runs a blocking store operation without stalling other tasks.
@@ -163,7 +179,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = format::encode(vote);
-        let save = self.blocking(move |store| store.save_vote(bytes));
+        let save = self.write(move |store| store.save_vote(bytes));
         self.vote_tracker.record_and_save(vote, save).await
     }
 
@@ -197,15 +213,19 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             done.io_completed(Ok(()));
             return Ok(());
         };
+        let pending = self.pending_writes.begin();
         let sync_end = self.simulated_sync_end();
         // On a slow simulated disk, the completion is reported only once the simulated sync has ended.
         let done = Box::new(move |result: Result<(), StoreError>| {
-            let result = result.map_err(io::Error::other);
+            let complete = move || {
+                drop(pending);
+                done.io_completed(result.map_err(io::Error::other));
+            };
             match sync_end {
-                None => done.io_completed(result),
+                None => complete(),
                 Some(until) => drop(spawn(async move {
                     tokio::time::sleep_until(until).await;
-                    done.io_completed(result);
+                    complete();
                 })),
             }
         });
@@ -217,7 +237,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let index = last.map(|id| id.index);
         let id = last.map(|id| format::encode(&id));
         self.purges.finished().await;
-        self.blocking(move |store| store.truncate_after(index, id))
+        self.write(move |store| store.truncate_after(index, id))
             .await
     }
 
@@ -227,12 +247,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             // A snapshot that is ahead of the log was installed, and the next append follows it.
             self.purges.finished().await;
             return self
-                .blocking(move |store| store.reset_log_to_snapshot(through.index, id))
+                .write(move |store| store.reset_log_to_snapshot(through.index, id))
                 .await;
         }
         let log = self.clone();
         self.purges.enqueue(async move {
-            let purged = log.blocking(move |store| store.purge_through(through.index, id));
+            let purged = log.write(move |store| store.purge_through(through.index, id));
             // The store remembers a disk error, and the node then stops.
             if let Err(error) = purged.await {
                 tracing::debug!(%error, "cannot purge the Raft log");

@@ -3,6 +3,7 @@
 pub(crate) mod format;
 pub(crate) mod log_storage;
 pub(crate) mod monitor;
+pub(crate) mod pending_writes;
 pub(crate) mod purges;
 pub(crate) mod runtime;
 #[cfg(test)]

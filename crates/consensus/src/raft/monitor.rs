@@ -31,8 +31,9 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
                 .as_ref()
                 .err()
                 .map(ToString::to_string);
+            let is_outdated = inner.leadership.votes().has_superseded(&metrics.vote);
             (
-                metrics.current_leader,
+                metrics.current_leader.filter(|_| !is_outdated),
                 fatal,
                 metrics.snapshot.map(|id| id.index),
             )

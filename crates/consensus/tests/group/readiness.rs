@@ -99,3 +99,30 @@ async fn a_failed_background_write_stops_an_idle_node() {
     let stopped = timeout(Duration::from_secs(20), group.stopped()).await;
     stopped.expect("the node stops without another write");
 }
+
+/// Catches a node whose sync never returns but that stays ready, stays the leader, or does not recover with its disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn extended_a_hung_disk_ends_readiness_and_leadership() {
+    let cluster = Cluster::with_nodes(3);
+    let mut others = cluster.start_all().await;
+    let hung = others.remove(leader(&others));
+    cluster.inject(hung.node(), Fault::SlowDisk { by_ms: 300_000 });
+    create_key(&hung, 1).await.unwrap();
+    eventually("the disk is reported", async || {
+        cause(&hung) == Some(Cause::Disk)
+    })
+    .await;
+    assert!(!hung.status().can_acknowledge());
+    eventually("only another node leads", async || {
+        others.iter().any(Group::is_leader) && !hung.is_leader() && !hung.status().leads_quorum()
+    })
+    .await;
+    create_key(&others[0], 2).await.unwrap();
+    assert_eq!(cause(&hung), Some(Cause::Disk));
+
+    cluster.faults[&hung.node()].clear(None);
+    eventually("the node recovers", async || {
+        cause(&hung).is_none() && has_key(&hung.state(), 2)
+    })
+    .await;
+}

@@ -117,7 +117,8 @@ fn has_quorum(nodes: &[NodeReport]) -> bool {
     statuses()
         .max_by_key(|status| status.applied)
         .is_some_and(|newest| {
-            let responds = |id| statuses().any(|status| status.node == id);
+            let responds =
+                |id| statuses().any(|status| status.node == id && status.can_acknowledge());
             newest.voter_sets().is_quorum(responds)
         })
 }

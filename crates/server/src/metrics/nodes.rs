@@ -123,6 +123,16 @@ fn add_readiness(families: &mut Families, node: &NodeMetrics, node_labels: [(&st
         &node_labels,
         status.clock_skew_ms as f64 / 1000.0,
     );
+    let name_and_help = (
+        "keyrum_log_oldest_unsynced_seconds",
+        "Time for which the node's oldest unsynced Raft log entry or vote has been waiting for the disk, in seconds. \
+         The value is 0 if no write is waiting.",
+    );
+    families.gauge(
+        name_and_help,
+        &node_labels,
+        status.oldest_unsynced_ms as f64 / 1000.0,
+    );
     if let Some(now) = status.machine_clock {
         let name_and_help = (
             "keyrum_clock_timestamp_seconds",
