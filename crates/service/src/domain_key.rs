@@ -422,6 +422,7 @@ fn describe_location(location: &SecretLocation) -> String {
         SecretLocation::Key(key) => format!("key {}", key.id),
         SecretLocation::Outbox(to, number) => format!("replication message {number} to {to}"),
         SecretLocation::Identity(name) => name.to_string(),
+        SecretLocation::StagedIdentity(from, name) => format!("{name}, as received from {from}"),
         SecretLocation::KeyStore(store) => format!("custom key store {}", store.id),
     }
 }

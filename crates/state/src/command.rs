@@ -13,6 +13,7 @@ use keyrum_types::{AccountId, NodeId, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use crate::records::caller::Caller;
+use crate::records::catch_up::IdentityBacklog;
 use crate::records::domain_key::SecretBinding;
 pub use payloads::*;
 
@@ -40,6 +41,20 @@ pub struct Proposal {
     pub now: UnixMillis,
     /// The requested change.
     pub command: Command,
+}
+
+impl Deliver {
+    /// Returns the command that applies this batch, with the sender's backlog if there is one.
+    pub fn with_backlog(self, backlog: Option<IdentityBacklog>) -> Command {
+        match backlog {
+            Some(backlog) => DeliverWithBacklog {
+                batch: self,
+                backlog,
+            }
+            .into(),
+            None => self.into(),
+        }
+    }
 }
 
 /// Who may propose a command.
@@ -174,4 +189,5 @@ commands! {
     Recover: Internal, with_secrets;
     DeferMessages: Internal, no_secrets;
     ChangeIdentities: Internal, with_secrets;
+    DeliverWithBacklog: Internal, with_secrets, released as "Deliver";
 }

@@ -423,6 +423,30 @@ pub enum Event {
     },
     /// This new Region has received the cluster's identities.
     JoinCompleted,
+    /// This Region stages the home Region's identity messages until a certain one has arrived.
+    IdentitiesAwaited {
+        /// The home Region.
+        from: Region,
+        /// The sequence number of that message.
+        through: u64,
+    },
+    /// Another Region's version of an identity has arrived, but is not in effect yet.
+    IdentityStaged {
+        /// The other Region.
+        from: Region,
+        /// The version, with its secrets sealed for this Region.
+        update: Arc<IdentityUpdate>,
+    },
+    /// The staged versions from another Region were discarded, because their transfer starts over.
+    StagedIdentitiesDiscarded {
+        /// The other Region.
+        from: Region,
+    },
+    /// All staged versions from the home Region took effect.
+    IdentitiesSwitched {
+        /// The home Region.
+        from: Region,
+    },
 }
 
 impl Event {
@@ -489,6 +513,10 @@ impl Event {
             | Self::LogLossRecorded { .. }
             | Self::IdentityMerged { .. }
             | Self::JoinCompleted
+            | Self::IdentitiesAwaited { .. }
+            | Self::IdentityStaged { .. }
+            | Self::StagedIdentitiesDiscarded { .. }
+            | Self::IdentitiesSwitched { .. }
             | Self::MessagesDelivered { .. } => Vec::new(),
             Self::KeyUsesRecorded { uses } => uses.iter().map(|key_use| key_use.key).collect(),
         }

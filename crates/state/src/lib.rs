@@ -79,6 +79,7 @@ pub use records::caller::{
     AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY,
     TRANSITIVE_TAGS, UNDECLARED_ROLE,
 };
+pub use records::catch_up::IdentityBacklog;
 pub use records::channel::Channel;
 pub use records::domain_key::{
     DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding,
@@ -174,13 +175,15 @@ pub fn apply_with_switches(state: &mut State, proposal: &Proposal, switches: Swi
 fn execute(state: &mut State, proposal: &Proposal) -> Outcome {
     let (caller, now) = (proposal.caller.as_ref(), proposal.now);
     // Each message must see the effects of the previous one, so `deliver` applies events as it decides them.
-    if let Command::Deliver(batch) = &proposal.command {
-        require_internal(caller, proposal.command.name())?;
-        domain_key::require_active_version(state, &proposal.command)?;
-        let at = state.region_time(now);
-        return channel::deliver(state, &batch.from, batch.after, &batch.messages, at);
-    }
-    apply_command(state, caller, now, &proposal.command)
+    let (batch, backlog) = match &proposal.command {
+        Command::Deliver(batch) => (batch, None),
+        Command::DeliverWithBacklog(c) => (&c.batch, Some(c.backlog)),
+        command => return apply_command(state, caller, now, command),
+    };
+    require_internal(caller, proposal.command.name())?;
+    domain_key::require_active_version(state, &proposal.command)?;
+    let at = state.region_time(now);
+    channel::deliver(state, batch, backlog, at)
 }
 
 /// Decides a command and applies its events, without deduplicating the request or advancing the clock.
@@ -244,8 +247,9 @@ pub fn decide(
         Command::RotateKeys(c) => rotation::rotate_due(state, &c.rotations, at),
         Command::ReplicateKey(c) => replica_key::replicate(&call()?, c),
         Command::UpdatePrimaryRegion(c) => replica_key::request_move(&call()?, c.key, &c.to),
-        Command::Deliver(c) => {
-            channel::deliver(&mut state.clone(), &c.from, c.after, &c.messages, at)
+        Command::Deliver(c) => channel::deliver(&mut state.clone(), c, None, at),
+        Command::DeliverWithBacklog(c) => {
+            channel::deliver(&mut state.clone(), &c.batch, Some(c.backlog), at)
         }
         Command::Delivered(c) => channel::mark_delivered(state, &c.to, c.through),
         Command::DeferMessages(c) => channel::defer(state, &c.to, &c.numbers),
@@ -375,6 +379,10 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::IdentitiesShared { .. }
         | Event::IdentityReplicated { .. }
         | Event::IdentityMerged { .. } => identity::evolve(state, event),
+        Event::IdentitiesAwaited { .. }
+        | Event::IdentityStaged { .. }
+        | Event::StagedIdentitiesDiscarded { .. }
+        | Event::IdentitiesSwitched { .. } => identity::catch_up::evolve(state, event),
         Event::DomainKeyAnnounced { .. }
         | Event::DomainKeyConfirmed { .. }
         | Event::DomainKeyActivated { .. }

@@ -14,6 +14,7 @@ mod view;
 
 use keyrum_types::{Region, UnixMillis};
 
+use crate::identity::catch_up;
 use crate::records::identity::IdentityReplicationState;
 use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Outcome, Refusal, State, identity, multi_region};
@@ -108,6 +109,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 first: first.clone(),
             });
             log_loss::resolve(state, region);
+            catch_up::end(state, region);
             let queued: Vec<u64> = state.outbox(region).map(|(number, _)| number).collect();
             for number in queued {
                 state.remove(RowName::QueuedMessage(region, number));
@@ -139,6 +141,8 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 revision,
                 subscribers,
             }));
+            // Another Region gets this event only if its home changes, and has ignored the new home's messages so far.
+            catch_up::await_full_copy(state, home);
             identity::resend(state, others);
             if home == state.region() {
                 state.remove(RowName::NewRegion);

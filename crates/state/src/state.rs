@@ -15,6 +15,7 @@ mod key_stores;
 pub(crate) mod managed_policies;
 mod map_types;
 mod queries;
+mod staging;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -26,6 +27,7 @@ use self::grants::Grants;
 use self::identities::Identities;
 use self::key_stores::KeyStores;
 use self::map_types::{Hashed, KeysByDate, move_date};
+use self::staging::Staging;
 use crate::digest::RowHash;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
@@ -74,6 +76,7 @@ pub struct State {
     expiring: KeysByDate,
     grants: Grants,
     identities: Identities,
+    staging: Staging,
     domain_key_versions: Map<u32, DomainKeyVersion>,
     key_stores: KeyStores,
     /// The removed Regions, each with the cluster's first (default) Region after its removal.
@@ -149,6 +152,7 @@ impl State {
             expiring: Map::new_sync(),
             grants: Grants::new(),
             identities: Identities::new(),
+            staging: Staging::default(),
             domain_key_versions: Map::new_sync(),
             key_stores: KeyStores::new(),
             removed_regions: Map::new_sync(),
@@ -303,6 +307,14 @@ impl State {
                     })
                 })
             }
+            Row::CatchUp { from, catch_up } => {
+                let previous = self.staging.set_catch_up(from, Some(*catch_up));
+                previous.as_ref().map(RowHash::of)
+            }
+            Row::StagedIdentity { from, update } => {
+                let previous = self.staging.set_version(from, &update.name, Some(update));
+                previous.as_ref().map(RowHash::of)
+            }
             Row::DomainKey { version, info } => {
                 let previous = self.domain_key_versions.get(version).cloned();
                 self.domain_key_versions.insert_mut(*version, info.clone());
@@ -434,6 +446,14 @@ impl State {
                         revision,
                     })
                 })
+            }
+            RowName::CatchUp(from) => {
+                let previous = self.staging.set_catch_up(from, None);
+                previous.as_ref().map(RowHash::of)
+            }
+            RowName::StagedIdentity(from, name) => {
+                let previous = self.staging.set_version(from, name, None);
+                previous.as_ref().map(RowHash::of)
             }
             RowName::DomainKey(version) => {
                 let previous = self.domain_key_versions.get(&version).cloned();

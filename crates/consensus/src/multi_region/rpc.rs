@@ -16,7 +16,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::group::{Group, Inner};
-use crate::multi_region::wire_types::{Delivery, IdentityProgress, Receipt, Receiver, Undelivered};
+use crate::multi_region::wire_types::{
+    Delivery, Extension, IdentityProgress, Receipt, Receiver, Undelivered,
+};
 use crate::rpc::pacer::transmit_allowance;
 
 impl Group {
@@ -65,6 +67,15 @@ impl Group {
         let timeout = timeout + transmit_allowance(codec::encode(delivery).len());
         // A delivery without messages only reads.
         let writes = u64::from(!delivery.messages.is_empty());
+        if let Some(backlog) = delivery.backlog {
+            let request = (delivery, Extension::Backlog(backlog));
+            let call = self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout);
+            match call.await {
+                // The Region has an older node, so it cannot stage identities yet.
+                Err(error) if error.is_undecodable() => {}
+                result => return result,
+            }
+        }
         self.call_region(region, node, RpcKind::Deliver, delivery, writes, timeout)
             .await
     }
@@ -128,7 +139,8 @@ pub(crate) async fn handle_cross_region_rpc(
     if kind == RpcKind::Identities {
         return Ok(codec::encode(&receiver.identity_progress(from).await?));
     }
-    let delivery: Delivery = codec::decode(body).map_err(|error| error.to_string())?;
+    let (mut delivery, extension) = Delivery::decode(body).map_err(|error| error.to_string())?;
+    delivery.backlog = extension.map(|Extension::Backlog(backlog)| backlog);
     let receipt = receiver.receive(from, delivery).await?;
     Ok(codec::encode(&receipt))
 }
@@ -229,10 +241,7 @@ mod tests {
         .await;
         let region: Region = LOCAL_REGION.parse().unwrap();
 
-        let empty_delivery = Delivery {
-            after: 3,
-            messages: Vec::new(),
-        };
+        let empty_delivery = Delivery::probe(3);
         // A delivery fails until a receiver is registered, and then arrives with the sender's Region.
         let early = remote.deliver(&region, 1, &empty_delivery, TIMEOUT).await;
         assert!(early.unwrap_err().reason.contains("still starting"));

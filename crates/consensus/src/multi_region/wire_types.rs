@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use keyrum_peers::codec::{self, CodecError};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::Message;
+use keyrum_state::{IdentityBacklog, Message};
 use keyrum_types::{Region, SealedMaterial};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,36 @@ pub struct Delivery {
     pub after: u64,
     /// The messages with their numbers, in ascending order. Key material is wrapped for the receiving Region.
     pub messages: Vec<(u64, Message)>,
+    /// The identity messages in the sender's outbox, if the receiver lacks any. An `Extension` carries this field.
+    #[serde(skip)]
+    pub backlog: Option<IdentityBacklog>,
+}
+
+/// An addition that follows a [`Delivery`] in a request. A node that supports only feature level 15 or lower rejects
+/// the whole request as undecodable. Add variants only at the end.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Extension {
+    Backlog(IdentityBacklog),
+}
+
+impl Delivery {
+    /// Returns a delivery without messages.
+    pub fn probe(after: u64) -> Self {
+        Self {
+            after,
+            messages: Vec::new(),
+            backlog: None,
+        }
+    }
+
+    /// Decodes a request with or without an extension.
+    pub(crate) fn decode(body: &[u8]) -> Result<(Self, Option<Extension>), CodecError> {
+        if let Ok(delivery) = codec::decode(body) {
+            return Ok((delivery, None));
+        }
+        let (delivery, extension) = codec::decode(body)?;
+        Ok((delivery, Some(extension)))
+    }
 }
 
 /// The response to a [`Delivery`], which reports the receiving Region's progress.
@@ -79,4 +110,14 @@ pub struct Undelivered {
     pub region: Region,
     /// The cause, as text for the operator.
     pub reason: String,
+}
+
+impl Undelivered {
+    /// Returns whether the node could not decode the request, because it runs an older release. Released nodes report
+    /// that only as text, in one of two wordings.
+    pub fn is_undecodable(&self) -> bool {
+        ["failed: corrupt record: ", "failed: a damaged record: "]
+            .iter()
+            .any(|wording| self.reason.contains(wording))
+    }
 }

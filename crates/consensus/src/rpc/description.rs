@@ -65,7 +65,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
             ))
         }
         RpcKind::Deliver => {
-            let delivery: Delivery = codec::decode(body).ok()?;
+            let (delivery, _) = Delivery::decode(body).ok()?;
             let describe = |(number, message): &(u64, Message)| {
                 format!("#{number} {}", describe_message(message))
             };

@@ -5,6 +5,7 @@
 //! views and commits the steps, until the key is consistent. The `identities` module reconciles users, roles and
 //! accounts. `keyrum cluster status`, `reconcile` and `remove-region` use both.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -150,7 +151,7 @@ impl Reconciler {
     /// selects.
     pub async fn drain(&self, is_sender: impl Fn(&Region) -> bool) -> Result<(), Failure> {
         let before = self.views().await?;
-        let (mut smallest_backlog, mut last_progress) = (u64::MAX, Instant::now());
+        let (mut least_remaining, mut last_progress) = ((u64::MAX, Reverse(None)), Instant::now());
         loop {
             let current = self.views().await?;
             let channels = current.iter().filter(|(from, _)| is_sender(from));
@@ -173,8 +174,11 @@ impl Reconciler {
             let Some((count, from, to)) = backlogs.max().filter(|(count, ..)| *count > 0) else {
                 return Ok(());
             };
-            if count < smallest_backlog {
-                (smallest_backlog, last_progress) = (count, Instant::now());
+            // A backlog of identities counts as delivered only at its end, so the receiver's cursor is progress too.
+            let cursor = current[to].channels.get(from).map(|channel| channel.cursor);
+            let remaining = (count, Reverse(cursor));
+            if remaining < least_remaining {
+                (least_remaining, last_progress) = (remaining, Instant::now());
             } else if last_progress.elapsed() > STALL_TIMEOUT {
                 return Err(format!("messages from {from} do not reach {to}; `keyrum cluster status` shows the cause").into());
             }

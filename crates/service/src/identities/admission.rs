@@ -16,8 +16,8 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_ok};
 use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{IdentityProgress, ReadMode};
+use keyrum_state::Feature;
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Feature, Message};
 use keyrum_types::Region;
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
@@ -132,8 +132,8 @@ impl IdentityManager {
 
     /// Returns whether this Region has all of the cluster's identities, or the cluster has none.
     ///
-    /// It asks the home Region, and compares the response with `cursor`, the number of the last message received from
-    /// there. If there is no response and this Region knows of no identities, it asks the other Regions whether any
+    /// It asks the home Region, and compares the response with the number of the last message from there that is in
+    /// effect. If there is no response and this Region knows of no identities, it asks the other Regions whether any
     /// exist.
     async fn has_received_identities(&self) -> bool {
         let (group, home) = (&self.group, self.identity_home());
@@ -141,7 +141,7 @@ impl IdentityManager {
             Some(IdentityProgress::NoneDeclared) => return true,
             Some(IdentityProgress::NotSent) => return false,
             Some(IdentityProgress::SentThrough(number)) => {
-                return group.state().channel(&home).cursor >= number;
+                return group.state().identities_applied_through(&home) >= number;
             }
             // There is no response if the home Region is down or not ready, or is this Region. With an identity file,
             // keep waiting: the home Region completes its own join when it has applied the file.
@@ -194,10 +194,8 @@ impl IdentityManager {
             Some(replication) if !replication.subscribers.contains(to) => IdentityProgress::NotSent,
             Some(_) => {
                 // If no identity message is queued, all have been delivered, so there is nothing to wait for (0).
-                let queued = state
-                    .outbox(to)
-                    .filter(|(_, message)| matches!(***message, Message::Identity(_)));
-                IdentityProgress::SentThrough(queued.last().map_or(0, |(number, _)| number))
+                let backlog = state.identity_backlog(to);
+                IdentityProgress::SentThrough(backlog.map_or(0, |backlog| backlog.last))
             }
         })
     }

@@ -188,7 +188,8 @@ impl IdentityManager {
                 Some(IdentityProgress::SentThrough(last)) => {
                     let (group, mut applied) = (&self.group, self.group.applied());
                     let has_arrived = |_: &_| {
-                        group.state().channel(&home).cursor >= last || self.identity_home() != home
+                        group.state().identities_applied_through(&home) >= last
+                            || self.identity_home() != home
                     };
                     // A home Region that has lost its log may never send that number, so query it again now and then.
                     if timeout(CATCH_UP_WAIT, applied.wait_for(has_arrived))

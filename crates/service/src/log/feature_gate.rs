@@ -43,6 +43,7 @@ pub(super) fn required_by(command: &Command) -> Option<Feature> {
         | RaiseFeatureLevel(_)
         | RotateKeys(_)
         | Deliver(_)
+        | DeliverWithBacklog(_)
         | Delivered(_)
         | RecordKeyUses(_)
         | SeedKey(_)

@@ -40,6 +40,7 @@
 //! raise the median. Trade-off: when many multi-Region keys change at once, each message is delayed by up to 20 ms.
 
 mod batch;
+mod catch_up;
 mod overtake;
 mod receive;
 mod reseal;
@@ -52,7 +53,7 @@ use std::time::Duration;
 use keyrum_consensus::{Delivery, NodeStatus, Receipt};
 use keyrum_crypto::RegionPublicKey;
 use keyrum_runtime::lock;
-use keyrum_state::{Channel, Command, KeyRef, command};
+use keyrum_state::{Channel, Command, KeyRef, Message, State, command};
 use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -62,7 +63,8 @@ use crate::multi_region::Replication;
 use crate::multi_region::divergence::DeliveryError;
 use crate::multi_region::remote_regions::RemoteRegionLookup;
 
-use batch::first_batch;
+use batch::{MESSAGES_MAX, first_batch};
+use catch_up::CatchUp;
 pub(crate) use receive::DeliveryReceiver;
 
 /// How long a node may take to respond before the courier tries another node. Resending a delivery is safe.
@@ -127,6 +129,8 @@ pub(crate) struct Route {
     is_verified: bool,
     /// The messages that the other Region has acknowledged, but that are still in the outbox.
     acknowledged: Option<Acknowledged>,
+    /// The backlog of identity messages that the other Region has received only in part.
+    catch_up: Option<CatchUp>,
     batching: BatchingWindow,
     /// The keys whose messages the other Region is known to postpone, because of its `hold_transient` setting.
     postponed_keys: BTreeSet<KeyRef>,
@@ -164,9 +168,66 @@ impl Route {
             preferred_node: None,
             is_verified: false,
             acknowledged: None,
+            catch_up: None,
             batching: BatchingWindow::default(),
             postponed_keys: BTreeSet::new(),
         }
+    }
+
+    /// Forgets the other Region's progress, so that the next delivery checks for divergence and starts from the log.
+    fn restart(&mut self) {
+        (self.is_verified, self.acknowledged, self.catch_up) = (false, None, None);
+    }
+
+    /// Returns the number of the last message that the other Region is known to have.
+    fn received(&self, channel: Channel) -> u64 {
+        let acknowledged = self
+            .acknowledged
+            .map(|acknowledged| acknowledged.last_number);
+        let staged = self.catch_up.as_ref().map(|catch_up| catch_up.received);
+        acknowledged.max(staged).unwrap_or(0).max(channel.delivered)
+    }
+
+    /// Returns the next batch, which follows number `after` and ends before the message `first_held`.
+    fn next_batch(
+        &mut self,
+        state: &State,
+        after: u64,
+        first_held: Option<&u64>,
+    ) -> Vec<(u64, Arc<Message>)> {
+        let waiting = match &self.catch_up {
+            Some(catch_up) if catch_up.backlog.last > after => {
+                catch_up.waiting(state, &self.to, after)
+            }
+            _ => {
+                self.catch_up = CatchUp::begin(state, &self.to, after);
+                state
+                    .outbox_after(&self.to, after)
+                    .take(MESSAGES_MAX)
+                    .collect()
+            }
+        };
+        first_batch(
+            waiting
+                .into_iter()
+                .take_while(|(number, _)| first_held != Some(number)),
+        )
+    }
+
+    /// Records that the other Region has committed the messages up to number `through`.
+    fn acknowledge(&mut self, through: u64) {
+        self.catch_up
+            .take_if(|catch_up| catch_up.backlog.last <= through);
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.received = through;
+            return;
+        }
+        // Keep an earlier trim time, so that a steady flow of messages cannot postpone the trim.
+        let trim_at = self.acknowledged.map(|acknowledged| acknowledged.trim_at);
+        self.acknowledged = Some(Acknowledged {
+            last_number: through,
+            trim_at: trim_at.unwrap_or_else(|| Instant::now() + TRIM_AFTER),
+        });
     }
 }
 
@@ -238,7 +299,7 @@ impl Replication {
                     Err(error) => {
                         tracing::debug!(to = %route.to, %error, "cannot deliver replication messages to another \
                             Region");
-                        (route.is_verified, route.acknowledged) = (false, None);
+                        route.restart();
                         self.couriers.record_failure(&route.to, error);
                         // New messages do not end the backoff, because they go to the same failing Region.
                         tokio::select! {
@@ -251,7 +312,7 @@ impl Replication {
                     }
                 }
             } else {
-                (route.is_verified, route.acknowledged) = (false, None);
+                route.restart();
                 self.couriers.clear_status(&route.to);
             }
             // Sleep until a trim is due, or until the outbox, the leader or the injected faults change.
@@ -301,18 +362,17 @@ impl Replication {
                 },
             }
         }
+        if let Some(until) = route.batching.until(Instant::now()) {
+            sleep_until(until).await;
+        }
         // Select the messages after number `after`, the last one that the other Region has, up to the first one that a
         // `hold` fault holds back. Do not hold a view of the state during network calls.
         let (channel, after, batch, held) = {
             let state = self.group.state();
             let channel = state.channel(&to);
-            let acknowledged = route
-                .acknowledged
-                .map_or(0, |acknowledged| acknowledged.last_number);
-            let after = acknowledged.max(channel.delivered);
+            let after = route.received(channel);
             let held = self.faults.held_messages(&state, &to, after);
-            let waiting = state.outbox_after(&to, after);
-            let batch = first_batch(waiting.take_while(|(number, _)| held.first() != Some(number)));
+            let batch = route.next_batch(&state, after, held.first());
             (channel, after, batch, held)
         };
         // Trim the acknowledged messages from the outbox first, if that is due.
@@ -333,11 +393,6 @@ impl Replication {
             return self.defer_if_blocking(&to, held, &[]).await;
         };
         self.couriers.record_waiting(&to, *oldest, channel);
-        if let Some(until) = route.batching.until(Instant::now()) {
-            sleep_until(until).await;
-            // Rebuild the batch, because more messages may have been queued.
-            return Ok(true);
-        }
         let empties_queue = batch.last().is_some_and(|(last, _)| *last == channel.sent);
         let batching = &mut route.batching;
         batching.begin(Instant::now(), batch.len(), empties_queue);
@@ -347,30 +402,24 @@ impl Replication {
         let delivery = Delivery {
             after,
             messages: self.world.blocking.run(wrap).await?,
+            backlog: route.catch_up.as_ref().map(|catch_up| catch_up.backlog),
         };
         // `through` is the number of the last message that the other Region has committed.
         let through = match self.send_delivery(route, &delivery).await? {
             // The other Region acknowledges messages that were never sent, so check for divergence.
             Receipt::Committed(through) if through > self.group.state().channel(&route.to).sent => {
-                route.is_verified = false;
+                route.restart();
                 return Ok(true);
             }
             Receipt::Committed(through) if through >= after => through,
             // A Region lacks messages that it acknowledged only if it lost part of its log.
             Receipt::Committed(_) | Receipt::Missing(_) => {
-                route.is_verified = false;
+                route.restart();
                 return Ok(true);
             }
         };
         if through > after {
-            // Keep an earlier trim time, so that a steady flow of messages cannot postpone the trim.
-            let new_trim_at = Instant::now() + TRIM_AFTER;
-            route.acknowledged = Some(Acknowledged {
-                last_number: through,
-                trim_at: route
-                    .acknowledged
-                    .map_or(new_trim_at, |acknowledged| acknowledged.trim_at),
-            });
+            route.acknowledge(through);
         }
         self.overtake_postponed(route, &delivery, through).await?;
         Ok(true)
@@ -413,7 +462,7 @@ impl Replication {
         let mut route = Route::new(region.clone());
         let mut pause = RECEIPT_POLL_MIN;
         loop {
-            let receipt = self.send_delivery(&mut route, &empty_delivery()).await;
+            let receipt = self.send_delivery(&mut route, &Delivery::probe(0)).await;
             let sent = sent.min(self.faults.deliverable_through(&self.group.state(), region));
             if matches!(receipt, Ok(Receipt::Committed(through)) if through >= sent) {
                 return Ok(());
@@ -441,14 +490,6 @@ impl Replication {
         }
         status.keys_trouble = self.secrets.domain_key_problem();
         status
-    }
-}
-
-/// Returns an empty delivery, which only asks whether a Region is available and which messages it has received.
-fn empty_delivery() -> Delivery {
-    Delivery {
-        after: 0,
-        messages: Vec::new(),
     }
 }
 

@@ -176,10 +176,7 @@ impl Replication {
     pub(crate) fn build_probe(&self, region: &Region) -> (Channel, Delivery) {
         let channel = self.group.state().channel(region);
         // In a probe, `after` carries `cursor` plus one, because 0 means "do not compare".
-        let probe = Delivery {
-            after: channel.cursor + 1,
-            messages: Vec::new(),
-        };
+        let probe = Delivery::probe(channel.cursor + 1);
         (channel, probe)
     }
 

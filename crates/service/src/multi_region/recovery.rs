@@ -136,10 +136,7 @@ impl Replication {
         last_received: Option<u64>,
     ) -> Result<Receipt, ServiceError> {
         // In a probe, `after` carries the number plus one, because 0 means "do not compare".
-        let probe = Delivery {
-            after: last_received.map_or(0, |number| number + 1),
-            messages: Vec::new(),
-        };
+        let probe = Delivery::probe(last_received.map_or(0, |number| number + 1));
         let receipt = self
             .send_delivery(&mut Route::new(region.clone()), &probe)
             .await;

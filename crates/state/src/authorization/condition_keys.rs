@@ -313,6 +313,7 @@ impl RequestConditions for Command {
             | Self::RotateKeyOnDemand(_)
             | Self::RotateKeys(_)
             | Self::Deliver(_)
+            | Self::DeliverWithBacklog(_)
             | Self::Delivered(_)
             | Self::RecordKeyUses(_)
             | Self::DeleteImportedKeyMaterial(_)

@@ -13,6 +13,7 @@ use keyrum_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::records::catch_up::IdentityBacklog;
 use crate::records::family::Message;
 use crate::records::key::{KeyRef, MaterialVersion};
 use crate::records::recovery::RecoveryStep;
@@ -219,6 +220,15 @@ pub struct Deliver {
     pub after: u64,
     /// The messages with their sequence numbers, in ascending order. Their secrets are sealed for this Region.
     pub messages: Vec<(u64, Message)>,
+}
+
+/// A [`Deliver`] from an outbox that holds identity messages. They take effect together, once the last has arrived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliverWithBacklog {
+    /// The messages.
+    pub batch: Deliver,
+    /// The identity messages of the whole outbox.
+    pub backlog: IdentityBacklog,
 }
 
 /// Removes the messages that another Region has committed from the outbox. Internal: the courier proposes it.

@@ -16,7 +16,8 @@ use crate::records::domain_key::{SecretBinding, SecretLocation};
 use crate::records::recovery::RecoveryStep;
 use crate::records::row::Row;
 use crate::{
-    Command, Identity, KeyRef, KeyStoreRef, MaterialVersion, Message, State, key_store_secret_name,
+    Command, Identity, IdentityUpdate, KeyRef, KeyStoreRef, MaterialVersion, Message, State,
+    key_store_secret_name,
 };
 
 /// The sealed secrets of one location, each with its binding. Empty secrets are omitted.
@@ -162,6 +163,19 @@ impl WithSecrets for command::Deliver {
     }
 }
 
+impl WithSecrets for command::DeliverWithBacklog {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.batch.secrets()
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        self.batch.secrets_mut(account)
+    }
+}
+
 impl WithSecrets for command::PutIdentity {
     fn secrets(&self) -> Vec<&SealedMaterial> {
         self.identity.sealed_secrets().collect()
@@ -302,6 +316,19 @@ impl Identity {
     }
 }
 
+impl IdentityUpdate {
+    fn sealed_secrets(&self) -> impl Iterator<Item = &SealedMaterial> {
+        self.identity.iter().flat_map(Identity::sealed_secrets)
+    }
+
+    fn secrets_mut(&mut self) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        self.identity
+            .iter_mut()
+            .flat_map(identity_secrets)
+            .collect()
+    }
+}
+
 impl Message {
     /// Returns every sealed secret in the message, including empty ones.
     pub fn sealed_secrets(&self) -> Box<dyn Iterator<Item = &SealedMaterial> + '_> {
@@ -312,9 +339,7 @@ impl Message {
             | Self::MoveRequest { materials, .. } => {
                 Box::new(materials.iter().map(|material| &material.sealed))
             }
-            Self::Identity(update) => {
-                Box::new(update.identity.iter().flat_map(Identity::sealed_secrets))
-            }
+            Self::Identity(update) => Box::new(update.sealed_secrets()),
             Self::Confirmation { .. }
             | Self::Tombstone { .. }
             | Self::Ended { .. }
@@ -341,10 +366,7 @@ impl Message {
                     .map(|m| material_secret(key, m))
                     .collect()
             }
-            Self::Identity(update) => {
-                let identity = &mut Arc::make_mut(update).identity;
-                identity.iter_mut().flat_map(identity_secrets).collect()
-            }
+            Self::Identity(update) => Arc::make_mut(update).secrets_mut(),
             Self::Confirmation { .. }
             | Self::Tombstone { .. }
             | Self::Ended { .. }
@@ -378,7 +400,13 @@ impl State {
         let stores = self
             .key_stores_in_region()
             .map(|store| count_under(version, store.secrets()));
-        keys.sum::<u64>() + queued.sum::<u64>() + identities.sum::<u64>() + stores.sum::<u64>()
+        let staged = self.staging().versions();
+        let staged = staged.map(|(_, update)| count_under(version, update.sealed_secrets()));
+        keys.chain(queued)
+            .chain(identities)
+            .chain(stores)
+            .chain(staged)
+            .sum()
     }
 
     /// Returns one sample secret for each domain key version under which any secret is sealed.
@@ -396,7 +424,7 @@ impl State {
     }
 
     /// Returns the locations that hold a secret which is not sealed under the domain key version `version`. The order
-    /// is: the keys after `after`, then queued messages, then identities, then custom key stores.
+    /// is: the keys after `after`, then queued messages, then identities, custom key stores and staged identities.
     pub fn locations_not_sealed_under(
         &self,
         version: u32,
@@ -416,10 +444,16 @@ impl State {
             identities.filter(move |record| record.identity.sealed_secrets().any(is_other_version));
         let stores = self.key_stores_in_region();
         let stores = stores.filter(move |store| store.secrets().into_iter().any(is_other_version));
+        let staged = self.staging().versions();
+        let staged =
+            staged.filter(move |(_, update)| update.sealed_secrets().any(is_other_version));
         keys.map(SecretLocation::Key)
             .chain(queued.map(|(to, number, _)| SecretLocation::Outbox(to.clone(), number)))
             .chain(identities.map(|record| SecretLocation::Identity(record.identity.name())))
             .chain(stores.map(|store| SecretLocation::KeyStore(store.reference())))
+            .chain(staged.map(|(from, update)| {
+                SecretLocation::StagedIdentity(from.clone(), update.name.clone())
+            }))
     }
 
     /// Returns the sealed bytes of every version of a key, including empty ones.
@@ -465,6 +499,12 @@ impl State {
                 Some(record) => nonempty(identity_secrets(&mut record.identity.clone())),
                 None => Vec::new(),
             },
+            SecretLocation::StagedIdentity(from, name) => {
+                match self.staging().version(from, name) {
+                    Some(update) => nonempty(IdentityUpdate::clone(update).secrets_mut()),
+                    None => Vec::new(),
+                }
+            }
             SecretLocation::KeyStore(name) => match self.key_store(*name) {
                 Some(store) => {
                     let mut backend = store.backend.clone();
@@ -508,6 +548,14 @@ impl State {
                     let secrets = identity.secrets_mut();
                     secrets.into_iter().for_each(|(_, sealed)| replace(sealed));
                     self.put(Row::Identity(record));
+                }
+            }
+            SecretLocation::StagedIdentity(from, name) => {
+                if let Some(mut update) = self.staging().version(from, name).cloned() {
+                    let secrets = Arc::make_mut(&mut update).secrets_mut();
+                    secrets.into_iter().for_each(|(_, sealed)| replace(sealed));
+                    let from = from.clone();
+                    self.put(Row::StagedIdentity { from, update });
                 }
             }
             SecretLocation::KeyStore(owner) => {

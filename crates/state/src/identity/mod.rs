@@ -1,12 +1,13 @@
 //! Identities: the declared accounts, users, roles, managed policies and the keys that encrypt session tokens.
 //!
 //! Identities are global. Only the log of their *home Region*, which is the cluster's first Region, changes them
-//! ([`changes`]). The other Regions receive copies ([`replication`]). After the loss of a log or a Region, the newest
-//! copies are adopted ([`mod@merge`]).
+//! ([`changes`]). The other Regions receive copies ([`replication`]), a whole revision at a time ([`catch_up`]). After
+//! the loss of a log or a Region, the newest copies are adopted ([`mod@merge`]).
 //!
 //! There are no identities below `Feature::Authorization`.
 
 mod aws_policies;
+pub(crate) mod catch_up;
 mod changes;
 mod merge;
 mod replication;

@@ -6,8 +6,8 @@
 //! replaces an older message about the same identity that is still queued. A Region that joins late or returns from an
 //! outage therefore receives only the latest version of each identity. It keeps the version with the highest revision.
 //!
-//! A Region accepts identities only from the first Region that sent it any, and then rejects local changes to them. An
-//! update is atomic within each Region, but the Regions differ until all of them have applied it. A Region below
+//! A Region accepts identities only from the first Region that sent it any, and then rejects local changes to them. It
+//! may lag behind the home, but `catch_up` keeps it from using a mix of revisions. A Region below
 //! feature level 4 (the version of its state machine rules) does not accept identities, so they stay queued in the home
 //! Region.
 //!
@@ -91,20 +91,52 @@ pub(crate) fn receive_update(
         }
         return Vec::from_iter(reshare_if_any_tombstones(state, from.clone()));
     }
-    let is_known = match state.identity(&update.name) {
-        Some(existing) => existing.revision >= update.revision,
-        None if replicates_tombstones(state) => {
-            state.deletion_revision(&update.name).unwrap_or(0) >= update.revision
-        }
-        None => update.identity.is_none(),
-    };
-    if is_known {
+    if is_known(state, update) {
         return Vec::new();
     }
     vec![Event::IdentityReplicated {
         from: from.clone(),
         update: Arc::clone(update),
     }]
+}
+
+/// Returns whether `from` is the home Region, or would become it with its first identity message.
+pub(super) fn accepts_from(state: &State, from: &Region) -> bool {
+    let replication = state.identity_replication();
+    replication.is_none_or(|replication| replication.home == *from)
+}
+
+/// Returns whether this version of an identity, or a later one, is already in effect.
+pub(super) fn is_known(state: &State, update: &IdentityUpdate) -> bool {
+    match state.identity(&update.name) {
+        Some(existing) => existing.revision >= update.revision,
+        None if replicates_tombstones(state) => {
+            state.deletion_revision(&update.name).unwrap_or(0) >= update.revision
+        }
+        None => update.identity.is_none(),
+    }
+}
+
+/// Stores an update from the home Region. Below [`Feature::ReplicatedTombstones`], a deletion leaves no tombstone here.
+pub(super) fn apply_update(state: &mut State, home: &Region, update: &IdentityUpdate) {
+    match &update.identity {
+        _ if replicates_tombstones(state) => store(state, update),
+        Some(identity) => state.put(Row::Identity(Arc::new(IdentityRecord {
+            revision: update.revision,
+            identity: identity.clone(),
+        }))),
+        None => state.remove(RowName::Identity(&update.name)),
+    }
+    follow(state, home, update.revision);
+}
+
+/// Records that another Region is the home, and that this Region has reached at least `revision`.
+pub(super) fn follow(state: &mut State, home: &Region, revision: u64) {
+    state.put(Row::IdentityReplication(IdentityReplicationState {
+        home: home.clone(),
+        revision: replication_or_default(state).revision.max(revision),
+        subscribers: Default::default(),
+    }));
 }
 
 /// Applies an identity event to the state.
@@ -129,23 +161,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             publish(state, IdentityUpdate::clone(update));
         }
         Event::IdentitiesShared { with: subscriber } => share(state, subscriber),
-        Event::IdentityReplicated { from, update } => {
-            // Store an update that was received from the home Region. Below `Feature::ReplicatedTombstones`, a deletion
-            // leaves no tombstone here.
-            match &update.identity {
-                _ if replicates_tombstones(state) => store(state, update),
-                Some(identity) => state.put(Row::Identity(Arc::new(IdentityRecord {
-                    revision: update.revision,
-                    identity: identity.clone(),
-                }))),
-                None => state.remove(RowName::Identity(&update.name)),
-            }
-            state.put(Row::IdentityReplication(IdentityReplicationState {
-                home: from.clone(),
-                revision: replication_or_default(state).revision.max(update.revision),
-                subscribers: Default::default(),
-            }));
-        }
+        Event::IdentityReplicated { from, update } => apply_update(state, from, update),
         other => unreachable!("not an event of an identity: {other:?}"),
     }
 }

@@ -19,7 +19,10 @@ use std::sync::Arc;
 use keyrum_types::Mechanism;
 use keyrum_types::Region;
 
+use crate::command::Deliver;
+use crate::identity::catch_up;
 use crate::messaging::outbox::put_channel;
+use crate::records::catch_up::IdentityBacklog;
 use crate::records::family::Message;
 use crate::records::row::{Row, RowName};
 use crate::recovery::log_loss;
@@ -33,23 +36,32 @@ use crate::{Event, Feature, Outcome, Refusal, State, evolve, identity, multi_reg
 /// events a second time.
 pub(crate) fn deliver(
     state: &mut State,
-    from: &Region,
-    after: u64,
-    messages: &[(u64, Message)],
+    batch: &Deliver,
+    backlog: Option<IdentityBacklog>,
     at: keyrum_types::UnixMillis,
 ) -> Outcome {
+    let Deliver {
+        from,
+        after,
+        messages,
+    } = batch;
     if state.is_removed(from) {
         let region = from.clone();
         return Err(Refusal::RegionRemoved { region });
     }
     let mut cursor = state.channel(from).cursor;
-    if after > cursor {
+    if *after > cursor {
         return Err(Refusal::MessagesMissing {
             from: from.clone(),
             cursor,
         });
     }
     let mut events = Vec::new();
+    if let Some(backlog) = backlog {
+        state.require(Feature::AtomicIdentities)?;
+        events = catch_up::prepare(state, from, backlog, messages);
+        events.iter().for_each(|event| evolve(state, event));
+    }
     for (number, message) in messages {
         if *number <= cursor && !state.switches.skips(Mechanism::ExactlyOnce) {
             continue;
@@ -59,7 +71,14 @@ pub(crate) fn deliver(
             from: from.clone(),
             number: *number,
         }];
-        message_events.extend(multi_region::receive_message(state, from, message, at));
+        message_events.extend(match (message, catch_up::awaited(state, from)) {
+            (Message::Identity(update), Some(through)) => {
+                // A sender that describes no backlog would never announce the end.
+                let is_last = *number >= through || backlog.is_none();
+                catch_up::receive(state, from, update, is_last)
+            }
+            _ => multi_region::receive_message(state, from, message, at),
+        });
         message_events.iter().for_each(|event| evolve(state, event));
         events.append(&mut message_events);
     }
@@ -139,6 +158,9 @@ fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledge
         .map(|(number, message)| (number, Arc::clone(message)))
         .collect();
     let mut channel = state.channel(peer);
+    if acknowledged > channel.cursor {
+        catch_up::await_full_copy(state, peer);
+    }
     channel.cursor = channel.cursor.max(acknowledged);
     channel.sent = channel.sent.max(received);
     if queued.first().is_some_and(|(first, _)| *first <= received) {

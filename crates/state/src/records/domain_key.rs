@@ -99,6 +99,8 @@ pub enum SecretLocation {
     Identity(IdentityName),
     /// A custom key store.
     KeyStore(KeyStoreRef),
+    /// A staged version of an identity, with the Region that it came from.
+    StagedIdentity(Region, IdentityName),
 }
 
 /// The context that a sealed secret is cryptographically bound to. Unsealing fails with any other binding.

@@ -1,6 +1,7 @@
 //! The plain data types that commands, events and rows consist of. Nothing in this module depends on the state.
 
 pub(crate) mod caller;
+pub(crate) mod catch_up;
 pub(crate) mod channel;
 pub(crate) mod domain_key;
 pub(crate) mod family;

@@ -9,11 +9,14 @@ use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, GrantId, NodeId, Region, UnixMillis, byte_string};
 use serde::{Deserialize, Serialize};
 
+use crate::records::catch_up::CatchUp;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp};
 use crate::records::grant::Grant;
-use crate::records::identity::{IdentityName, IdentityRecord, IdentityReplicationState};
+use crate::records::identity::{
+    IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate,
+};
 use crate::records::import::Imports;
 use crate::records::key::{Alias, Key, KeyRef};
 use crate::records::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
@@ -114,6 +117,16 @@ pub(crate) enum Row {
     NewRegion,
     /// Marks a Region whose identities may lack the tombstones of an earlier release, until it is next reconciled.
     IncompleteTombstones,
+    /// Present while the identity messages from another Region do not add up to a complete revision.
+    CatchUp {
+        from: Region,
+        catch_up: CatchUp,
+    },
+    /// A version of an identity that has arrived from another Region, but is not in effect yet.
+    StagedIdentity {
+        from: Region,
+        update: Arc<IdentityUpdate>,
+    },
 }
 
 impl Row {
@@ -149,6 +162,8 @@ pub(crate) enum RowName<'a> {
     LogLoss,
     NewRegion,
     IncompleteTombstones,
+    CatchUp(&'a Region),
+    StagedIdentity(&'a Region, &'a IdentityName),
 }
 
 /// The Region-wide values, which the state stores together in one row.

@@ -4,18 +4,26 @@
 //! has created it in the state. Only the identities' *home Region* changes them, and it numbers each change with a
 //! *revision*. A *tombstone* records the revision at which an identity was deleted.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use keyrum_types::{AccountId, Region};
 use rpds::RedBlackTreeMapSync as Map;
 
 use crate::Feature;
+use crate::records::catch_up::IdentityBacklog;
 use crate::records::family::Subject;
 use crate::records::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityUpdate, Role,
     SessionKey, SharedIdentity, User,
 };
 use crate::state::State;
+
+/// The account whose name sorts before that of every other identity, for the start of range queries.
+static LEAST_ACCOUNT: LazyLock<AccountId> = LazyLock::new(|| {
+    "000000000000"
+        .parse()
+        .expect("the literal has twelve digits")
+});
 
 /// Maps an access key ID or a unique ID to the lowercase names of its owners. The inner map is never empty.
 type OwnerIndex = Map<String, Map<IdentityName, ()>>;
@@ -380,6 +388,33 @@ impl State {
     pub fn identity_is_queued_for(&self, to: &Region, name: &IdentityName) -> bool {
         self.queued_number(to, Subject::Identity(name.lowercased()))
             .is_some()
+    }
+
+    /// Describes the identity messages that are queued for a Region, or returns `None` if there are none.
+    pub fn identity_backlog(&self, to: &Region) -> Option<IdentityBacklog> {
+        let numbers = || {
+            let first = IdentityName::Account(*LEAST_ACCOUNT);
+            let queued = self
+                .queued_by_subject
+                .range((to.clone(), Subject::Identity(first))..);
+            queued.map_while(|((region, subject), number)| {
+                (region == to && matches!(subject, Subject::Identity(_))).then_some(*number)
+            })
+        };
+        let last = numbers().max()?;
+        let table = self.identity_table();
+        let mut names = table.all.keys().chain(table.deleted.keys());
+        let is_full_copy = names.all(|name| self.identity_is_queued_for(to, name));
+        Some(IdentityBacklog {
+            last,
+            full_copy_from: numbers().min().filter(|_| is_full_copy),
+        })
+    }
+
+    /// Returns the number up to which the identity messages from `home` are in effect here. Later ones may be staged.
+    pub fn identities_applied_through(&self, home: &Region) -> u64 {
+        let catch_up = self.staging.catch_up(home);
+        catch_up.map_or(self.channel(home).cursor, |catch_up| catch_up.after)
     }
 
     /// Returns the identities' home Region and its subscribers, or `None` if no identity has been stored or shared yet.

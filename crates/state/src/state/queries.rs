@@ -546,6 +546,7 @@ impl State {
             .chain(stores)
             .chain(backing_key_links)
             .chain(removed)
+            .chain(self.staging.rows())
             .chain(self.log_loss.clone().map(Row::LogLoss))
             .chain(self.is_new_region.then_some(Row::NewRegion))
             .chain(
@@ -614,6 +615,10 @@ impl State {
 
     pub(crate) fn identity_table(&self) -> &Identities {
         &self.identities
+    }
+
+    pub(crate) fn staging(&self) -> &super::Staging {
+        &self.staging
     }
 
     pub(crate) fn key_store_table(&self) -> &KeyStores {

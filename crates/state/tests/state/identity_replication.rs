@@ -36,7 +36,7 @@ impl TestRegion {
         self.sequence += 1;
         let proposal = Proposal {
             request: RequestId {
-                node: 1,
+                node: 2,
                 boot: 0,
                 sequence: self.sequence,
             },

@@ -1,9 +1,11 @@
 //! Integration tests of the `state` crate, which check its guarantees through its public API.
 
+mod catch_up;
 mod feature_level_fifteen;
 mod feature_level_nine;
 mod generate;
 mod golden_log;
+mod identity_cluster;
 mod identity_recovery;
 mod identity_replication;
 mod limits;

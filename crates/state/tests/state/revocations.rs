@@ -1,14 +1,13 @@
-//! Tests that revoked access stays revoked through repeated log losses, by the decisions of the real authorizer.
+//! Tests invariant 12 with random writes, partial and late deliveries, log losses and the removal of the home Region.
 //!
-//! Every Region starts with identities that may do everything that the test asks. Each generated write then revokes
-//! something, or changes no permission. Whatever a Region has denied must therefore stay denied, unless it forgets it.
+//! [`IdentityCluster`] asserts that every Region always has the home Region's identities of some revision. This file
+//! generates the steps, and checks the consequence with the real authorizer: revoked access stays revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{
     AuthorizationRequest, EmptyContext, KeyPolicy, PolicyKind, ResourceSide, decide,
 };
-use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Group, IamSettings, Identity,
     IdentityName, InstanceProfile, ManagedPolicy, NoConditions, PolicyVersion, Role, State,
@@ -17,10 +16,11 @@ use keyrum_state::{
 use keyrum_types::UnixMillis;
 use proptest::prelude::*;
 
-use crate::identity_recovery::{cluster, deliver_all, merge, recover, region};
-use crate::identity_replication::{TestRegion, deliver_batch};
+use crate::identity_cluster::{HOME, IdentityCluster, revision};
+use crate::identity_recovery::{cluster, deliver_all};
+use crate::identity_replication::TestRegion;
 use crate::script::account;
-use crate::script::identities::parse_identity;
+use crate::script::identities::{access_keys, parse_identity};
 
 const USER_NAMES: [&str; 3] = ["ada", "bob", "eve"];
 const ACCESS_KEYS: [&str; 4] = [
@@ -173,29 +173,6 @@ fn allowed(state: &State) -> BTreeSet<String> {
     allowed
 }
 
-/// Returns whether a request is denied only because a Region has one part of a change. Its user may have lost one name
-/// before the other has arrived, or its caller may still refer to a group or policy that is gone.
-fn is_incomplete(state: &State, request: &str) -> bool {
-    let lacks_policy = |inline, iam| {
-        state
-            .policies_of(inline, iam)
-            .any(|policy| policy.document.is_none())
-            || state.boundary_of(None, iam) == Some(None)
-    };
-    let Some(id) = ACCESS_KEYS.iter().find(|id| request.starts_with(*id)) else {
-        return state
-            .role(account(1), "ops")
-            .is_some_and(|role| lacks_policy(&role.policies, &role.iam));
-    };
-    match state.access_key(id) {
-        Some((_, AccessKeyOwner::User(user), _)) => lacks_policy(&user.policies, &user.iam),
-        Some(_) => false,
-        None => state
-            .deletion_revision(&IdentityName::AccessKey((*id).to_owned()))
-            .is_none(),
-    }
-}
-
 fn may_assume(state: &State, caller: &Caller, role: &Role) -> bool {
     state.resolve_caller(caller).is_some_and(|resolved| {
         let request = AuthorizationRequest {
@@ -314,73 +291,96 @@ fn change_group(home: &mut TestRegion, mut group: Group, kind: u8, pick: usize, 
     write(home, delete, Some(Identity::Group(group)));
 }
 
-/// Does what `cluster reconcile` does for the home and one other Region, but delivers nothing.
-fn reconcile(home: &mut TestRegion, other: &mut TestRegion) {
-    merge(home, other);
-    let received = other.state.channel(&region(home)).cursor;
-    assert!(home.apply(Command::ResumeChannel(command::ResumeChannel {
-        with: region(other),
-        received,
-        acknowledged: 0
-    })));
-    let acknowledged = home.state.channel(&region(other)).delivered;
-    assert!(other.apply(Command::ResumeChannel(command::ResumeChannel {
-        with: region(home),
-        received: 0,
-        acknowledged
-    })));
+/// Makes a change that can add a permission. The parameters are those of [`change`].
+fn grant(home: &mut TestRegion, kind: u8, pick: usize) {
+    let records = home.records();
+    let Some(record) = records.get(pick % records.len().max(1)) else {
+        return;
+    };
+    let mut identity = record.identity.clone();
+    match (kind, &mut identity) {
+        (0, Identity::User(user)) => _ = user.iam.groups.insert(GROUP_ID.to_owned()),
+        (1, Identity::User(user)) => {
+            user.access_keys = access_keys(Some(ACCESS_KEYS[pick / 7 % ACCESS_KEYS.len()]))
+        }
+        (2, Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. })) => {
+            (iam.attached, iam.boundary_arn) = ([MANAGED.to_owned()].into(), None);
+        }
+        (
+            _,
+            Identity::User(User { policies, .. })
+            | Identity::Role(Role { policies, .. })
+            | Identity::Group(Group { policies, .. }),
+        ) => {
+            policies.insert("all".to_owned(), allow("kms:*"));
+        }
+        (_, Identity::Policy(policy)) => policy.default_version = 1,
+        (_, Identity::Account(_) | Identity::SessionKey(_) | Identity::InstanceProfile(_)) => {
+            return;
+        }
+    }
+    write(home, None, Some(identity));
+}
+
+/// Runs steps of the form `(kind, pick)`. Without `grants_access`, no write adds a permission.
+fn run(cluster: &mut IdentityCluster, steps: &[(u8, u8)], grants_access: bool) {
+    // The batches that are delayed in the network, with their receivers.
+    let mut delayed = Vec::new();
+    for (number, &(kind, pick)) in steps.iter().enumerate() {
+        let (pick, count) = (usize::from(pick), cluster.regions.len());
+        // A few messages at a time, so that a Region is left with parts of different changes.
+        let (other, size) = (1 + pick % (count - 1), 1 + pick / 6 % 8);
+        match kind {
+            ..18 => cluster.write(|home| change(home, kind, pick, &format!("{number:016}"))),
+            18..26 if grants_access => cluster.write(|home| grant(home, kind % 4, pick)),
+            18..42 => _ = cluster.deliver(other, size),
+            42..45 => delayed.extend(cluster.batch(other, size).map(|batch| (other, batch))),
+            45..48 if !delayed.is_empty() => {
+                let (to, batch) = delayed.swap_remove(pick % delayed.len());
+                cluster.apply(to, batch);
+            }
+            45..50 => cluster.sync(pick % count),
+            50 => cluster.lose_log(other),
+            51 => {
+                delayed.clear();
+                cluster.lose_log(HOME);
+            }
+            52 if count > 2 && pick < 128 => {
+                delayed.clear();
+                cluster.remove_home();
+            }
+            52..55 => cluster.reconcile([HOME, other], size),
+            _ => cluster.reconcile([other, HOME], size),
+        }
+    }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
-    /// Catches any write, before, during or after a loss, that makes a reconciliation undo a revocation.
+    /// Catches a Region that ever has a mix of two revisions, a catch-up that never ends, and a recovery that undoes a
+    /// revocation or loses a surviving write.
     #[test]
-    fn what_a_surviving_region_denied_stays_denied(
-        steps in prop::collection::vec((0..30_u8, any::<u8>()), 0..90),
+    fn every_region_has_a_revision_of_the_home_region(
+        steps in prop::collection::vec((0..57_u8, any::<u8>()), 0..120), grants_access: bool,
     ) {
-        let [mut home, first, second] = permissive_cluster();
-        let mut others = [first, second];
-        let mut survivor = home.clone();
-        // The requests that neither of the other Regions has ever denied. These two lose nothing.
-        let mut never_denied = allowed(&home.state);
-        let mut revoked = BTreeSet::new();
-        let all = never_denied.clone();
-        prop_assert_eq!(all.len(), 19);
-        let is_reconciled = |home: &TestRegion, other: &TestRegion| {
-            !home.state.identity_versions().unreconciled.contains(&region(other))
-        };
-        for (number, (kind, pick)) in steps.into_iter().enumerate() {
-            let (pick, other) = (usize::from(pick), &mut others[usize::from(pick % 2)]);
-            match kind {
-                ..18 => change(&mut home, kind, pick, &format!("{number:016}")),
-                // A few messages at a time, so that a Region is left with parts of different changes.
-                18..25 if is_reconciled(&home, other) => _ = deliver_batch(&mut home, other, 1 + pick / 2 % 4, false),
-                18..25 => {}
-                25 => survivor = home.clone(),
-                26 => {
-                    home = survivor.clone();
-                    recover(&mut home, RecoveryStep::RecordLogLoss(others.iter().map(region).collect()));
-                }
-                _ => reconcile(&mut home, other),
+        let mut cluster = IdentityCluster::new(permissive_cluster());
+        prop_assert_eq!(allowed(cluster.state(HOME)).len(), 19);
+        run(&mut cluster, &steps, grants_access);
+
+        let survivors: Vec<State> = cluster.regions.iter().map(|region| region.state.clone()).collect();
+        (1..survivors.len()).for_each(|other| cluster.reconcile([HOME, other], 1));
+        (1..survivors.len()).for_each(|other| cluster.catch_up(other));
+        let newest = survivors.iter().max_by_key(|state| revision(state)).unwrap();
+        for (before, TestRegion { state: after, .. }) in survivors.iter().zip(&cluster.regions) {
+            prop_assert_eq!((revision(after), allowed(after)), (revision(newest), allowed(newest)));
+            // A Region that has not joined serves no requests.
+            if !grants_access && revision(before) > 0 {
+                prop_assert_eq!(&allowed(after) - &allowed(before), BTreeSet::new());
             }
-            for other in &others {
-                let denied = &all - &allowed(&other.state);
-                never_denied = &never_denied - &denied;
-                revoked.extend(denied.into_iter().filter(|request| !is_incomplete(&other.state, request)));
+            for state in [before, after] {
+                prop_assert_eq!(state.digest(), state.recompute_digest());
             }
         }
-        let denied = &all - &allowed(&home.state);
-        never_denied = &never_denied - &denied;
-        revoked.extend(denied.into_iter().filter(|request| !is_incomplete(&home.state, request)));
-        others.iter_mut().for_each(|other| reconcile(&mut home, other));
-        for other in &mut others {
-            deliver_all(&mut home, other);
-            prop_assert_eq!(other.records(), home.records());
-        }
-        // Nothing is revived, and nothing else is lost.
-        prop_assert_eq!(&allowed(&home.state) & &revoked, BTreeSet::new());
-        prop_assert_eq!(&never_denied - &allowed(&home.state), BTreeSet::new());
-        prop_assert_eq!(home.state.digest(), home.state.recompute_digest());
     }
 }

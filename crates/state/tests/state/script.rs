@@ -344,11 +344,14 @@ impl Script {
         std::iter::once(&self.state).chain(self.others.values())
     }
 
-    /// Runs a `carry FROM TO` line, and returns the messages and the events that they caused.
+    /// Runs a `carry FROM TO` line, and returns the messages and the events that they caused. With `limit=N`, it
+    /// delivers only that many, and describes the backlog of identities.
     fn deliver_messages(&mut self, line: &Line<'_>) -> Vec<String> {
         let [from, to]: [Region; 2] = [0, 1].map(|at: usize| line.words[at].parse().unwrap());
         let sender = self.state_of(from.clone());
-        let queued = sender.outbox(&to);
+        let limit = line.option("limit").map(|limit| limit.parse().unwrap());
+        let backlog = limit.and_then(|_| sender.identity_backlog(&to));
+        let queued = sender.outbox(&to).take(limit.unwrap_or(usize::MAX));
         let messages: Vec<(u64, Message)> = queued
             .map(|(number, message)| (number, Message::clone(message)))
             .collect();
@@ -360,11 +363,12 @@ impl Script {
             .iter()
             .map(|(number, message)| format!("{number}: {}", message_text(message)))
             .collect();
-        let deliver = Command::Deliver(command::Deliver {
+        let deliver = command::Deliver {
             from: from.clone(),
             after,
             messages,
-        });
+        };
+        let deliver = deliver.with_backlog(backlog);
         let events = self.apply_internal(to.clone(), deliver.clone());
         assert_eq!(
             self.apply_internal(to.clone(), deliver),

@@ -270,13 +270,24 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "event": "IdentitiesShared",
             "with": with.as_str(),
         }),
-        Event::IdentityReplicated { from, update } => json!({
-            "event": "IdentityHeard",
-            "from": from.as_str(),
-            "identity": update.name.to_string(),
-            "revision": update.revision,
-            "gone": update.identity.is_none(),
-        }),
+        Event::IdentitiesAwaited { from, through } => {
+            json!({ "event": "IdentitiesAwaited", "from": from.as_str(), "through": through })
+        }
+        Event::StagedIdentitiesDiscarded { from } => {
+            json!({ "event": "StagedIdentitiesDiscarded", "from": from.as_str() })
+        }
+        Event::IdentitiesSwitched { from } => {
+            json!({ "event": "IdentitiesSwitched", "from": from.as_str() })
+        }
+        Event::IdentityReplicated { from, update } | Event::IdentityStaged { from, update } => {
+            json!({
+                "event": "IdentityHeard",
+                "from": from.as_str(),
+                "identity": update.name.to_string(),
+                "revision": update.revision,
+                "gone": update.identity.is_none(),
+            })
+        }
         Event::DomainKeyAnnounced {
             version,
             fingerprint,

@@ -8,7 +8,9 @@ use std::sync::{Arc, Weak};
 
 use keyrum_consensus::{Delivery, IdentityProgress, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::{Channel, Command, Message, Refusal, command, decide};
+use keyrum_state::{
+    Channel, Command, FEATURE_LEVEL_SUPPORTED, Feature, Message, Refusal, command, decide,
+};
 use keyrum_types::{Mechanism, Region, SealedMaterial};
 
 use crate::multi_region::Replication;
@@ -61,6 +63,7 @@ impl Replication {
         let Delivery {
             after,
             mut messages,
+            backlog,
         } = delivery;
         if group.state().is_removed(&from) {
             return Err(Refusal::RegionRemoved { region: from }.to_string());
@@ -94,7 +97,7 @@ impl Replication {
         let last_number = *last_number;
         // Nodes with an older binary could not decode a message above the feature level, the version that all nodes
         // support. The sender retries later.
-        let level = group.state().feature_level();
+        let level = self.latest_feature_level().await?;
         if messages.iter().any(|(_, message)| message.level() > level) {
             return Err(format!(
                 "replication messages are held until every node of {} is upgraded to a version that can read them",
@@ -106,11 +109,13 @@ impl Replication {
         let sender = from.clone();
         let unwrap = move || replication.unwrap_batch(&sender, &messages);
         let messages = self.world.blocking.run(unwrap).await?;
-        let deliver = Command::Deliver(command::Deliver {
+        let deliver = command::Deliver {
             from,
             after,
             messages,
-        });
+        };
+        let deliver =
+            deliver.with_backlog(backlog.filter(|_| Feature::AtomicIdentities.applies_at(level)));
         match self.log.propose_as_region(deliver).await {
             Ok(events) => {
                 // Requests from the other Region count towards this Region's request quotas.
@@ -143,6 +148,15 @@ impl Replication {
         let state = self.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
         Ok(state.channel(peer))
+    }
+
+    /// Returns this Region's feature level, even if this node has not applied the entry that raised it.
+    async fn latest_feature_level(&self) -> Result<u32, String> {
+        if self.group.state().feature_level() == FEATURE_LEVEL_SUPPORTED {
+            return Ok(FEATURE_LEVEL_SUPPORTED);
+        }
+        let state = self.group.read(ReadMode::Linearizable).await;
+        Ok(state.map_err(|error| error.to_string())?.feature_level())
     }
 
     /// Truncates a delivery before the first message that the `hold_transient` setting delays to prolong a transient

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use keyrum_state::Message;
+use keyrum_state::{Account, Identity, Message, apply_command};
+use keyrum_types::UnixMillis;
 
 use super::batch::{BYTES_MAX, MESSAGES_MAX, bytes_of};
 use super::*;
@@ -98,4 +99,49 @@ async fn the_reported_age_is_that_of_the_oldest_message() {
     // Messages 1 and 2 have been delivered.
     record_waiting(3..=4);
     assert_eq!(age(), 0);
+}
+
+/// Catches a catch-up that never ends because writes outpace the link, and a trim that reports staged identities as
+/// delivered.
+#[test]
+fn a_catch_up_ends_although_its_messages_keep_being_replaced() {
+    let [home, to] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+    let apply = |state: &mut State, command: Command| {
+        apply_command(state, None, UnixMillis(0), &command).unwrap()
+    };
+    let count = 2 * MESSAGES_MAX as u64 + 1;
+    let change_all = |state: &mut State, round: u32| {
+        for number in 0..count {
+            let identity = Identity::Account(Account {
+                account: format!("{number:012}").parse().unwrap(),
+                alias: Some(format!("alias-{number}-{round}")),
+                access_keys: Vec::new(),
+                created: UnixMillis(0),
+                organization: None,
+            });
+            apply(
+                state,
+                command::PutIdentity {
+                    identity,
+                    expected: None,
+                }
+                .into(),
+            );
+        }
+    };
+    let mut state = crate::bulk_load::empty_state(&home);
+    apply(
+        &mut state,
+        command::ShareIdentities { with: to.clone() }.into(),
+    );
+    let (mut route, mut sent) = (Route::new(to.clone()), Vec::new());
+    for round in 0..3 {
+        assert!(route.acknowledged.is_none());
+        change_all(&mut state, round);
+        let batch = route.next_batch(&state, route.received(state.channel(&to)), None);
+        sent.extend(batch.iter().map(|(number, _)| *number));
+        route.acknowledge(*sent.last().unwrap());
+    }
+    assert_eq!(sent, Vec::from_iter(1..=count));
+    assert_eq!(route.acknowledged.unwrap().last_number, count);
 }

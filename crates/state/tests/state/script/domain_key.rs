@@ -171,6 +171,7 @@ pub(crate) fn resealed_text(resealed: &[ResealedSecrets]) -> String {
         SecretLocation::Key(key) => key.id.to_string(),
         SecretLocation::Outbox(to, number) => format!("{number} for {to}"),
         SecretLocation::Identity(name) => name.to_string(),
+        SecretLocation::StagedIdentity(from, name) => format!("{name}, as received from {from}"),
         SecretLocation::KeyStore(store) => store.id.to_string(),
     };
     let group_text = |group: &ResealedSecrets| {

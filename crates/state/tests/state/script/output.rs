@@ -327,7 +327,13 @@ pub(crate) fn event_text(event: &Event) -> String {
             revision,
         } => format!("{name} {revision}: {identity}"),
         Event::IdentitiesShared { with } => format!("{name} with {with}"),
-        Event::IdentityReplicated { from, update } => {
+        Event::IdentitiesAwaited { from, through } => {
+            format!("{name} from {from} through={through}")
+        }
+        Event::StagedIdentitiesDiscarded { from } | Event::IdentitiesSwitched { from } => {
+            format!("{name} from {from}")
+        }
+        Event::IdentityReplicated { from, update } | Event::IdentityStaged { from, update } => {
             format!("{name} from {from} {}", update_text(update))
         }
         Event::DomainKeyAnnounced { version, .. }
@@ -619,6 +625,10 @@ variant_names!(
         LogLossRecorded,
         IdentityMerged,
         JoinCompleted,
+        IdentitiesAwaited,
+        IdentityStaged,
+        StagedIdentitiesDiscarded,
+        IdentitiesSwitched,
         KeyUsesRecorded,
         KeyMaterialImported,
         KeyMaterialDeleted,
