@@ -92,6 +92,12 @@ pub enum Feature {
     ServiceCallers,
     /// A Region stages the identity versions that it receives, and switches to a complete revision at once.
     AtomicIdentities,
+    /// In ReplicateKey, the error that the key is a replica takes precedence over its Creating state.
+    ReplicaErrorFirst,
+    /// DeleteImportedKeyMaterial also deletes material that has expired, which then no longer counts as imported.
+    ExpiredMaterialDeletion,
+    /// The on-demand rotation of a key without replicas can stay pending.
+    HeldRotations,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -148,7 +154,10 @@ impl Feature {
             | Self::BoundaryDefeatsNotPrincipal
             | Self::TokenPadding => const { supported(14) },
             Self::Groups | Self::ServiceCallers => const { supported(15) },
-            Self::AtomicIdentities => const { supported(16) },
+            Self::AtomicIdentities
+            | Self::ReplicaErrorFirst
+            | Self::ExpiredMaterialDeletion
+            | Self::HeldRotations => const { supported(16) },
         }
     }
 
