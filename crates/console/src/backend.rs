@@ -161,7 +161,12 @@ impl Backend {
             "hold" => self.inject(FaultSpec::Hold { key: None }).await,
             "outage" => {
                 let (InRegion { region }, mode) = (parse_body(body)?, OutageMode::default());
-                self.inject(FaultSpec::Outage { region, mode }).await
+                self.inject(FaultSpec::Outage {
+                    region,
+                    mode,
+                    kms_only: None,
+                })
+                .await
             }
             "lag" => {
                 let InRegion { region } = parse_body(body)?;

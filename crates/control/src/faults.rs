@@ -21,6 +21,7 @@ mod error;
 mod inject;
 mod injector;
 mod key_stores;
+pub(crate) mod outage_default;
 mod plan;
 mod report;
 mod request;

@@ -106,7 +106,7 @@ pub async fn settle(injector: &FaultInjector) -> Result<(), ControlError> {
     let blocks = |(_, _, fault): &&NodeFault| {
         matches!(
             fault,
-            Fault::Hold { key: None } | Fault::Lag | Fault::Outage
+            Fault::Hold { key: None } | Fault::Lag | Fault::Outage { .. }
         )
     };
     if let Some((node, number, fault)) = watcher.faults.iter().find(blocks) {
@@ -386,7 +386,7 @@ impl<'i> PropagationWatcher<'i> {
                 _ => return false,
             };
             let blocks_other_region = match fault {
-                Fault::Outage
+                Fault::Outage { .. }
                 | Fault::Cut {
                     with: FaultScope::OtherRegions,
                     ..

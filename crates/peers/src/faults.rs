@@ -127,16 +127,24 @@ impl Faults {
         &self.disk
     }
 
-    /// Returns whether an outage is active.
+    /// Returns whether an outage that includes STS and IAM is active.
     pub fn has_outage(&self) -> bool {
-        let table = lock(&self.table);
-        table
-            .entries
-            .iter()
-            .any(|entry| entry.fault == Fault::Outage)
+        self.has(|fault| matches!(fault, Fault::Outage { kms_only: false }))
     }
 
-    /// Returns the number of outages since the node started, including an active one.
+    /// Returns whether any outage is active.
+    pub fn has_kms_outage(&self) -> bool {
+        self.has(|fault| matches!(fault, Fault::Outage { .. }))
+    }
+
+    fn has(&self, is_wanted: impl Fn(&Fault) -> bool) -> bool {
+        lock(&self.table)
+            .entries
+            .iter()
+            .any(|entry| is_wanted(&entry.fault))
+    }
+
+    /// Returns the number of outages of STS and IAM since the node started, including an active one.
     pub fn outage_count(&self) -> u64 {
         self.outage_count.load(Ordering::Relaxed)
     }
@@ -171,7 +179,7 @@ impl Faults {
         if let Some(fault) = disk_fault(&fault) {
             self.disk.inject(id, fault);
         }
-        if fault == Fault::Outage {
+        if matches!(fault, Fault::Outage { kms_only: false }) {
             self.outage_count.fetch_add(1, Ordering::Relaxed);
         }
         table.entries.push(FaultEntry {
@@ -308,7 +316,9 @@ impl Faults {
         traffic_direction: Direction,
     ) {
         // An outage is a partition from all other Regions, in both directions.
-        if entry.fault == Fault::Outage && self.is_in_scope(&FaultScope::OtherRegions, remote) {
+        if matches!(entry.fault, Fault::Outage { .. })
+            && self.is_in_scope(&FaultScope::OtherRegions, remote)
+        {
             return condition.cut.push(entry.counts.clone());
         }
         let (Fault::Cut { with, direction }
@@ -476,7 +486,7 @@ fn disk_fault(fault: &Fault) -> Option<DiskFault> {
         | Fault::Delay { .. }
         | Fault::Lose { .. }
         | Fault::Bandwidth { .. }
-        | Fault::Outage
+        | Fault::Outage { .. }
         | Fault::Lag
         | Fault::Hold { .. } => {
             return None;

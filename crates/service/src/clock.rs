@@ -329,7 +329,7 @@ impl Scheduler {
             .next_rotation_due()
             .and_then(|first| state.rotations_due_by(window_end(first)).last());
         let mut outlook = ClockOutlook {
-            has_outage: self.faults.has_outage(),
+            has_outage: self.faults.has_kms_outage(),
             clock_ms: state.clock().0,
             deletions_in_ms: deletions.map(|due| due.0.saturating_sub(now.0)),
             rotations_in_ms: rotations.map(|(_, due)| due.0.saturating_sub(now.0)),

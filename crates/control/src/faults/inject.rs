@@ -23,7 +23,7 @@ use super::error::FaultError;
 use super::injector::FaultInjector;
 use super::key_stores::MockStore;
 use super::plan::{self, AffectedLinks};
-use super::request::{FaultAction, FaultRequest};
+use super::request::{FaultAction, FaultRequest, FaultSpec};
 use super::unknown_key;
 use crate::ControlError;
 use crate::discovery::leader::{OrLeader, leader};
@@ -53,9 +53,16 @@ pub struct InjectionResult {
 /// Injects a fault on all of its targets, or on none.
 pub async fn inject(
     injector: &FaultInjector,
-    request: FaultRequest,
+    mut request: FaultRequest,
 ) -> Result<InjectionResult, ControlError> {
     request.validate()?;
+    if let FaultSpec::Outage {
+        kms_only: kms_only @ None,
+        ..
+    } = &mut request.spec
+    {
+        *kms_only = injector.outage_default().await?;
+    }
     let warning = unknown_key::warning(injector, &request.spec).await;
     let injected = execute(injector, request).await?;
     Ok(InjectionResult {
@@ -251,13 +258,18 @@ impl Injection<'_> {
         let target = region
             .clone()
             .map(|region| NodeOrRegion { region, node: None });
+        // A fault without operations affects all those of KMS.
+        let operations = match fault {
+            Fault::Outage { kms_only: true } => Vec::new(),
+            _ => vec!["*".to_owned()],
+        };
         let rule = self.rule(number, vec![(target, fault)]);
         // Inject the endpoint's fault first, and the nodes' parts after it.
         if let Some(api_effect) = api_effect {
             let api_injection = ApiFaultInjection {
                 number,
                 fault: ApiFault {
-                    operations: vec!["*".to_owned()],
+                    operations,
                     ..ApiFault::for_region(api_effect, region)
                 },
                 times: None,

@@ -102,6 +102,9 @@ pub enum FaultSpec {
         region: Region,
         #[serde(default)]
         mode: OutageMode,
+        /// Whether STS and IAM stay up. Without a value, the environment of the caller or of the endpoint decides.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        kms_only: Option<bool>,
     },
     /// Hides new writes from readers in one Region or in all, to emulate eventual consistency.
     Lag { region: Option<Region> },
@@ -396,8 +399,15 @@ impl FaultRequest {
                 };
                 FaultAction::Api(fault, times)
             }
-            FaultSpec::Outage { region, mode } => {
-                FaultAction::Regions(Some(region), Fault::Outage, Some(mode.api_effect()))
+            FaultSpec::Outage {
+                region,
+                mode,
+                kms_only,
+            } => {
+                let fault = Fault::Outage {
+                    kms_only: kms_only.unwrap_or(false),
+                };
+                FaultAction::Regions(Some(region), fault, Some(mode.api_effect()))
             }
             FaultSpec::Lag { region } => FaultAction::Regions(region, Fault::Lag, None),
             FaultSpec::Hold { key } => FaultAction::Regions(None, Fault::Hold { key }, None),

@@ -142,6 +142,8 @@ pub enum ApiFaultRequest {
     Calls(CallFilter),
     /// Reserve all fault numbers up to and including this one, so that they are not reused.
     Reserve(u64),
+    /// Report whether an outage is limited to KMS by default.
+    OutageDefault,
 }
 
 impl ApiFaultRequest {
@@ -159,6 +161,7 @@ impl ApiFaultRequest {
             ),
             (Self::Calls(filter), Some(faults)) => Reply::Calls(faults.log.list(&filter)),
             (Self::Reserve(number), Some(faults)) => Reply::Reserved(faults.reserve(number)),
+            (Self::OutageDefault, _) => Reply::OutageDefault(crate::faults::outage_default::kms_only()),
             (_, None) => Reply::ApiFaults(Vec::new()),
             (Self::Inject(injection), Some(faults)) => match faults.inject(injection) {
                 Ok(number) => {
@@ -205,6 +208,8 @@ pub enum Reply {
     NoSuchSnapshot,
     /// The outcome of [`Request::Heal`].
     Healed(HealReport),
+    /// Whether the endpoint's environment limits outages to KMS, or why its setting is invalid.
+    OutageDefault(Result<Option<bool>, String>),
 }
 
 /// The message for [`Reply::Busy`].
@@ -226,6 +231,7 @@ impl Reply {
             | Self::Healed(_)
             | Self::PowerLost { .. }
             | Self::ApiFaults(_)
+            | Self::OutageDefault(_)
             | Self::Calls(_)
             | Self::Reserved(_) => Ok("done".to_owned()),
         }

@@ -172,8 +172,16 @@ impl Inject {
             Self::Outage(Outage {
                 region,
                 mode,
+                kms_only,
                 common,
-            }) => (FaultSpec::Outage { region, mode }, common),
+            }) => (
+                FaultSpec::Outage {
+                    region,
+                    mode,
+                    kms_only: kms_only.then_some(true),
+                },
+                common,
+            ),
             Self::Lag(Lag { region, common }) => (FaultSpec::Lag { region }, common),
             Self::Hold(Hold { key, common }) => (FaultSpec::Hold { key }, common),
             Self::Kill(args) => (FaultSpec::Kill { node: args.node }, args.common),
@@ -239,6 +247,9 @@ pub(crate) struct Outage {
     /// How the Region's requests fail
     #[arg(long, value_parser = outage_mode_parser(), default_value = "unavailable")]
     mode: OutageMode,
+    /// Keep STS and IAM up. KEYRUM_OUTAGE_KMS_ONLY=1, for this command or for the cluster, has the same effect
+    #[arg(long)]
+    kms_only: bool,
     #[command(flatten)]
     common: CommonFaultArgs,
 }

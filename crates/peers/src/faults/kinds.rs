@@ -178,7 +178,11 @@ pub enum Fault {
     },
     /// The node is partitioned from all other Regions. The cluster's endpoint gets a fault with the same number, which
     /// makes it fail the Region's requests.
-    Outage,
+    Outage {
+        /// Whether STS and IAM keep working, as they do in any other partition between Regions.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        kms_only: bool,
+    },
     /// Reads see the node's state as of the injection. A write fails if it depends on another write that was made
     /// since.
     Lag,
@@ -400,7 +404,7 @@ impl Fault {
             Fault::ReadFails { after } => {
                 format!("disk reads fail{}", after_suffix(*after, "reads"))
             }
-            Fault::Outage => "outage: cut from all other Regions".to_owned(),
+            Fault::Outage { .. } => "outage: cut from all other Regions".to_owned(),
             Fault::Lag => "lag: new writes are invisible".to_owned(),
             Fault::Hold { key: None } => "hold: transient states do not end".to_owned(),
             Fault::Hold { key: Some(key) } => {

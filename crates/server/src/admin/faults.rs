@@ -86,7 +86,10 @@ pub(super) async fn clear(
     };
     let cleared = faults.clear(number);
     // A test may take the home Region down next, after which this node could not learn that it has missed nothing.
-    if cleared.iter().any(|active| active.fault == Fault::Outage) {
+    if cleared
+        .iter()
+        .any(|active| matches!(active.fault, Fault::Outage { .. }))
+    {
         let _ = timeout(
             CATCH_UP_TIMEOUT,
             service.identities().wait_for_missed_identities(),

@@ -41,7 +41,13 @@ impl FaultEffects {
         })
     }
 
-    /// Returns whether an `outage` fault is active in this Region.
+    /// Returns whether any `outage` fault is active in this Region.
+    pub(crate) fn has_kms_outage(&self) -> bool {
+        let faults = self.injected.as_ref();
+        faults.is_some_and(|faults| faults.has_kms_outage())
+    }
+
+    /// Returns whether an `outage` fault that includes STS and IAM is active in this Region.
     pub fn has_outage(&self) -> bool {
         let faults = self.injected.as_ref();
         faults.is_some_and(|faults| faults.has_outage())
