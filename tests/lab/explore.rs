@@ -321,6 +321,17 @@ fn only_the_command_runs_as_the_role() {
     );
 }
 
+/// Catches a swallowed error that passes once the command also asserts its result.
+#[test]
+fn a_failed_assertion_does_not_hide_a_swallowed_error() {
+    let directory = tempfile::tempdir().unwrap();
+    for (message, code) in [("AssertionError: no key", 3), ("KMS is down", 0)] {
+        let script = format!("kms CreateKey {{}} >/dev/null || {{ echo {message}; exit 1; }}");
+        let exploration = explore(directory.path(), &["--fault=outage"], &script);
+        assert_eq!(exploration.code, code, "{}", exploration.text);
+    }
+}
+
 /// Catches a false pass of a command that fails over on status 503, but not on a connection error.
 #[test]
 fn a_failover_must_survive_connection_errors() {

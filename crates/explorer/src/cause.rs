@@ -266,6 +266,7 @@ impl Cause {
         });
         let exit_description = match run.status {
             Some(status) if status.success() => "The command reported success.".to_owned(),
+            Some(_) if run.reports_success() => "The test that made the call passed.".to_owned(),
             Some(status) => format!("The command failed ({status})."),
             None => format!(
                 "The command was still running after {:.0} s (--timeout).",
@@ -359,7 +360,7 @@ impl Cause {
             }
             Self::Ignored(_) => {
                 "Look for a handler that discards the error, and continues with plaintext or without the data. If the \
-                 command handles the failure safely, accept the finding."
+                 command handles the failure safely, make it or its test fail, or accept the finding."
             }
             Self::NoRecovery => {
                 "It kept running, but did not use KMS again. Look for a cached error, a rejected promise that is reused, \

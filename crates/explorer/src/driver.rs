@@ -93,6 +93,7 @@ impl<'o> Explorer<'o> {
                 leftovers: Leftovers::max_of(&[&first, &second]),
                 usual_calls: planner.usual_calls(),
                 usual_tail: first.tail().max(second.tail()),
+                usual_tests: &second.observations.tests,
             },
             accepted: &self.accepted.clone(),
             usual_duration: first.duration.max(second.duration),

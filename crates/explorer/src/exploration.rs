@@ -91,7 +91,8 @@ impl Verdict {
             }
             Self::Unclear => {
                 "a test failed after its code had caught the KMS error, so it has detected harm or merely expects \
-                 success; state what must hold when KMS fails with the fixture keyrum_invariant"
+                 success; state what must hold with an invariant (keyrum_invariant, cluster.invariant) or --check, and \
+                 put an assertion that only expects success into a may_fail or mayFail block"
             }
             Self::NotReached => {
                 "the command did not make this call again, so the fault was never injected"

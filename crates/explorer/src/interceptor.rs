@@ -31,6 +31,7 @@ use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::sts;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
@@ -55,16 +56,6 @@ const FAULT_NUMBER: u64 = 0;
 #[serde(deny_unknown_fields)]
 struct SetupRequest {
     active: bool,
-}
-
-/// The body of `POST /_keyrum/explore/failure`, with which a test package reports why a test has failed.
-#[derive(Deserialize)]
-#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-enum FailureReport {
-    /// A condition that must hold even when KMS fails does not hold.
-    Violation { invariant: String },
-    /// The test has either detected harm, or merely expects success.
-    Unclear,
 }
 
 /// The HTTP handler for one run.
@@ -451,6 +442,16 @@ impl Interceptor {
         let _ = delivered.await;
     }
 
+    /// Adds the body of a test package's request to the observations.
+    fn record<T: DeserializeOwned>(
+        &self,
+        request: &IncomingRequest,
+        add: impl FnOnce(&mut RunObservations, T),
+    ) -> HttpResponse {
+        let added = parse_body(&request.body).map(|body| add(&mut lock(&self.observations), body));
+        hook_response(respond(added.map(|()| json!({ "status": "ok" }))))
+    }
+
     /// Handles a request that never gets a fault.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
         let path = request.parts.uri.path();
@@ -469,23 +470,19 @@ impl Interceptor {
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
             }
-            ("POST", "/_keyrum/explore/setup") => match parse_body(&request.body) {
-                Ok(SetupRequest { active }) => {
-                    lock(&self.observations).is_setup = active;
-                    return ok();
-                }
-                Err(error) => return hook_response(respond(Err(error))),
-            },
+            ("POST", "/_keyrum/explore/setup") => {
+                return self.record(&request, |run, SetupRequest { active }| {
+                    run.is_setup = active
+                });
+            }
+            ("POST", "/_keyrum/explore/test") => {
+                let now = self.started_at.elapsed();
+                return self.record(&request, |run, event| {
+                    run.tests.record(event, run.calls.len(), now)
+                });
+            }
             ("POST", "/_keyrum/explore/failure") => {
-                let mut observations = lock(&self.observations);
-                match parse_body(&request.body) {
-                    Ok(FailureReport::Violation { invariant }) => {
-                        observations.violations.push(invariant)
-                    }
-                    Ok(FailureReport::Unclear) => observations.has_unclear_failure = true,
-                    Err(error) => return hook_response(respond(Err(error))),
-                }
-                return ok();
+                return self.record(&request, |run, failure| run.tests.record_failure(failure));
             }
             // A test is about to check its invariants.
             ("POST", "/_keyrum/explore/heal") => {

@@ -34,6 +34,7 @@ mod plan;
 mod runner;
 mod selectors;
 mod session;
+mod test_reports;
 mod verdict;
 
 use std::future::pending;

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::fault::Fault;
 use crate::identity::{ObservedCall, RunTracker};
 use crate::plan::PlannedCase;
+use crate::test_reports::TestReports;
 
 /// How long the `slow` fault delays a response.
 pub(crate) const SLOW_DELAY: Duration = Duration::from_secs(3);
@@ -70,10 +71,7 @@ pub(crate) struct RunObservations {
     pub(crate) is_setup: bool,
     /// Whether a fault that the command injected itself may be active.
     pub(crate) has_own_fault: bool,
-    /// The invariants that a test has reported as violated.
-    pub(crate) violations: Vec<String>,
-    /// Whether a test has reported a failure that may or may not be harm.
-    pub(crate) has_unclear_failure: bool,
+    pub(crate) tests: TestReports,
     /// The position of the first call since the command last reset the cluster.
     test_start: usize,
     /// When the last call arrived or ended.

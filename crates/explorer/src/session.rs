@@ -116,10 +116,22 @@ impl CommandRun {
         self.status.is_some_and(|status| status.success())
     }
 
-    /// Returns how long the command ran after its last call.
+    /// Returns how long the command ran after its last call. If a test made that call, the time ends with the test.
     pub(crate) fn tail(&self) -> Duration {
-        let last_call = self.observations.calls.last().map(|call| call.exchange.at);
-        self.duration.saturating_sub(last_call.unwrap_or_default())
+        let RunObservations { calls, tests, .. } = &self.observations;
+        let last_call = calls.last().map(|call| call.exchange.at);
+        let test = tests.test_of(calls.len().saturating_sub(1));
+        let end = test.map_or(self.duration, |test| test.ended_at);
+        end.saturating_sub(last_call.unwrap_or_default())
+    }
+
+    /// Returns whether the command succeeded, or the test that met the fault has passed.
+    pub(crate) fn reports_success(&self) -> bool {
+        let faulted = self.observations.faulted_call;
+        match faulted.and_then(|position| self.observations.tests.test_of(position)) {
+            Some(test) => test.failures.is_empty(),
+            None => self.succeeded(),
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use crate::identity::{CallShape, ObservedCall};
 use crate::pattern::any_matches;
 use crate::plan::{PlannedCall, PlannedCase};
 use crate::session::{CommandRun, Leftovers};
+use crate::test_reports::{TestFailure, TestReports};
 
 /// A command that repeats one request this often before the timeout has no limit on its retries, and no backoff.
 const ENDLESS_ATTEMPTS: usize = 40;
@@ -39,6 +40,8 @@ pub(crate) struct VerdictRules<'o> {
     pub(crate) usual_calls: BTreeMap<CallShape, usize>,
     /// How long the command runs after its last call, without faults.
     pub(crate) usual_tail: Duration,
+    /// The tests of a run without faults.
+    pub(crate) usual_tests: &'o TestReports,
 }
 
 impl VerdictRules<'_> {
@@ -59,7 +62,7 @@ impl VerdictRules<'_> {
             .failed_check
             .as_ref()
             .map(|_| Cause::CheckFailed(operation()));
-        let violations = observations.violations.iter().cloned().map(Cause::Violated);
+        let violations = observations.tests.violations().map(Cause::Violated);
         let endless_wait = self.endless_wait(run, fault, faulted);
         let endless_wait = endless_wait.filter(|_| run.status.is_none());
         let failure = Cause::diagnose(run, &case.call, fault, self.leftovers).filter(|cause| {
@@ -78,7 +81,7 @@ impl VerdictRules<'_> {
         found.extend(self.visible_harm(run, case, faulted).map(harm));
         let verdict = match (found.first(), fault) {
             (Some((verdict, _)), _) => *verdict,
-            _ if observations.has_unclear_failure && !observations.errors.is_empty() => {
+            _ if !observations.errors.is_empty() && self.is_unclear(run, case, faulted) => {
                 Verdict::Unclear
             }
             _ if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
@@ -87,6 +90,18 @@ impl VerdictRules<'_> {
             _ => Verdict::Passed,
         };
         (verdict, found.into_iter().map(|(_, cause)| cause).collect())
+    }
+
+    /// Returns whether a run's failure can be the consequence of an error that the application has swallowed.
+    fn is_unclear(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> bool {
+        let (tests, has_check) = (&run.observations.tests, self.options.check.is_some());
+        let has_continued = match tests.test_of(faulted) {
+            Some(test) => test.failures.contains(&TestFailure::LaterError),
+            // Without a test package, a check is the only way to declare that a failed assertion is acceptable.
+            None => !run.succeeded() && !has_check && has_failed_assertion(run),
+        };
+        tests.is_unclear(self.usual_tests, has_check)
+            || has_continued && self.is_ignored(run, &case.call, faulted)
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
@@ -135,7 +150,7 @@ impl VerdictRules<'_> {
         if case.fault == Fault::ShortPage && run.observations.has_unread_page {
             return Some(Cause::StoppedAtPage(operation));
         }
-        let is_ignored = run.succeeded() && self.is_ignored(run, call, faulted);
+        let is_ignored = run.reports_success() && self.is_ignored(run, call, faulted);
         let has_not_recovered = case.fault == Fault::Burst
             && calls[faulted..].iter().all(|call| !call.exchange.succeeded);
         // The rest of a loop is missing, although the burst has healed.
@@ -181,7 +196,10 @@ impl VerdictRules<'_> {
         // also have fewer successes than without faults.
         let has_own_shape = |other: &ObservedCall| stable_values.shape(other) == own_shape;
         let is_lost = |position: usize| {
-            let (failed, mut later) = (&calls[position], calls[position..].iter());
+            // The same call in a later test is no retry.
+            let test = run.observations.tests.test_of(position);
+            let end = test.map_or(calls.len(), |test| test.calls.end);
+            let (failed, mut later) = (&calls[position], calls[position..end].iter());
             !later.any(|other| other.exchange.succeeded && other.repeats(failed))
                 && has_own_shape(failed)
         };
@@ -228,6 +246,21 @@ impl VerdictRules<'_> {
 /// Returns whether a case's fault or its parent's is an outage.
 fn is_in_outage(case: &PlannedCase) -> bool {
     case.fault.is_outage() || case.call.parent.as_ref().is_some_and(is_in_outage)
+}
+
+/// Returns whether the command printed a failed assertion that does not name the KMS error.
+fn has_failed_assertion(run: &CommandRun) -> bool {
+    const MESSAGES: [&str; 4] = [
+        "AssertionError",
+        "AssertionFailedError",
+        "assertion failed",
+        "assertion `",
+    ];
+    let errors = &run.observations.errors;
+    run.output.iter().any(|printed| {
+        MESSAGES.iter().any(|text| printed.line.contains(text))
+            && !errors.iter().any(|(_, error)| printed.line.contains(error))
+    })
 }
 
 /// Returns whether the command printed a warning or an error.

@@ -1,0 +1,130 @@
+//! Records what a test package reports about the tests of a run. This module performs no I/O.
+//!
+//! The exit status of a test runner covers all of its tests, and its duration includes the printing of their failures.
+//! With these reports, the explorer judges the one test that met the fault. Tests that overlap, such as a test and its
+//! subtests, count as one.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use serde::Deserialize;
+
+/// The body of `POST /_keyrum/explore/test`.
+#[derive(Deserialize)]
+#[serde(tag = "event", rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) enum TestEvent {
+    Start,
+    /// The test's own code has ended, after it has stated this many invariants.
+    End {
+        name: String,
+        invariants: usize,
+    },
+}
+
+/// The body of `POST /_keyrum/explore/failure`, which says why the latest test has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) enum TestFailure {
+    /// A condition that must hold even when KMS fails does not hold.
+    Violation { invariant: String },
+    /// The error has reached the test, or the test has declared the failure acceptable.
+    Safe,
+    /// An error has reached the test, but the application had caught an earlier one and returned.
+    LaterError,
+    /// The test expected an HTTP status of success, and got one of an error.
+    ErrorStatus,
+    /// The test has either detected harm, or merely expects success.
+    Unclear,
+}
+
+/// A test that has ended.
+#[derive(Clone)]
+pub(crate) struct ReportedTest {
+    name: String,
+    /// The positions of the test's calls.
+    pub(crate) calls: Range<usize>,
+    pub(crate) ended_at: Duration,
+    pub(crate) invariants: usize,
+    pub(crate) failures: Vec<TestFailure>,
+}
+
+/// The tests of one run.
+#[derive(Default, Clone)]
+pub(crate) struct TestReports {
+    ended: Vec<ReportedTest>,
+    /// The number of tests that are running, the position of their first call, and the invariants of their subtests.
+    running: usize,
+    first_call: usize,
+    invariants: usize,
+    /// The failures of running tests, and all those of a package that does not report when its tests start and end.
+    failures: Vec<TestFailure>,
+}
+
+impl TestReports {
+    /// Records an event that happened at the time `now`, after this many calls.
+    pub(crate) fn record(&mut self, event: TestEvent, calls: usize, now: Duration) {
+        if self.running == 0 {
+            (self.first_call, self.invariants) = (calls, 0);
+        }
+        let TestEvent::End { name, invariants } = event else {
+            self.running += 1;
+            return;
+        };
+        self.running = self.running.saturating_sub(1);
+        self.invariants += invariants;
+        if self.running == 0 {
+            self.ended.push(ReportedTest {
+                name,
+                calls: self.first_call..calls,
+                ended_at: now,
+                invariants: self.invariants,
+                failures: std::mem::take(&mut self.failures),
+            });
+        }
+    }
+
+    /// Adds a failure to the latest test.
+    pub(crate) fn record_failure(&mut self, failure: TestFailure) {
+        match self.ended.last_mut().filter(|_| self.running == 0) {
+            Some(test) => test.failures.push(failure),
+            None => self.failures.push(failure),
+        }
+    }
+
+    /// Returns the test that made the call at this position.
+    pub(crate) fn test_of(&self, position: usize) -> Option<&ReportedTest> {
+        self.ended
+            .iter()
+            .find(|test| test.calls.contains(&position))
+    }
+
+    fn all_failures(&self) -> impl Iterator<Item = &TestFailure> {
+        self.ended
+            .iter()
+            .flat_map(|test| &test.failures)
+            .chain(&self.failures)
+    }
+
+    /// Returns the invariants that do not hold.
+    pub(crate) fn violations(&self) -> impl Iterator<Item = String> {
+        self.all_failures().filter_map(|failure| match failure {
+            TestFailure::Violation { invariant } => Some(invariant.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns whether a test may have detected harm, or has ended before it could state the invariants that it has in
+    /// the `usual` run without faults. An error status is acceptable once an invariant or a check defines harm.
+    pub(crate) fn is_unclear(&self, usual: &Self, has_check: bool) -> bool {
+        let is_unchecked = |test: &ReportedTest| {
+            let same_name = usual.ended.iter().filter(|other| other.name == test.name);
+            Some(test.invariants) < same_name.map(|other| other.invariants).min()
+                || test.failures.contains(&TestFailure::ErrorStatus)
+                    && test.invariants == 0
+                    && !has_check
+        };
+        self.all_failures()
+            .any(|failure| *failure == TestFailure::Unclear)
+            || self.ended.iter().any(is_unchecked)
+    }
+}
