@@ -2,6 +2,7 @@
 //! the AWS SDK.
 
 mod control;
+mod readme;
 mod subprocess;
 
 use aws_sdk_kms::config::Credentials;

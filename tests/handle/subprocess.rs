@@ -4,17 +4,17 @@
 use std::env;
 use std::process::{Command, Stdio};
 
-use keyrum::OutageMode;
+use keyrum::{Answer, OutageMode};
 use keyrum_tests::sdk::{self, FIRST_REGION};
 
 /// The environment variable that marks the child process.
-const CHILD_ENV_VAR: &str = "CLUSTER_TEST_CHILD";
+pub(super) const CHILD_ENV_VAR: &str = "CLUSTER_TEST_CHILD";
 
 /// Runs one test of this binary, by appending its command line to the arguments of `parent`. Returns the exit code and
 /// all output.
-fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String) {
+pub(super) fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String) {
     parent.arg(env::current_exe().unwrap());
-    parent.args(["--exact", &format!("handle::subprocess::{test}")]);
+    parent.args(["--exact", &format!("handle::{test}")]);
     let output = parent
         .env(CHILD_ENV_VAR, "1")
         .stdin(Stdio::null())
@@ -42,7 +42,10 @@ async fn a_panic_prints_calls_and_faults() {
         kms.list_keys().send().await.unwrap();
         return;
     }
-    let (code, output) = run_child(Command::new("env"), "a_panic_prints_calls_and_faults");
+    let (code, output) = run_child(
+        Command::new("env"),
+        "subprocess::a_panic_prints_calls_and_faults",
+    );
     assert_eq!(code, Some(101), "expected a panic: {output}");
     let first_line = |title| output.lines().skip_while(|line| *line != title).nth(1);
     for (title, expected) in [
@@ -79,10 +82,44 @@ async fn the_explorer_sees_all_calls_except_set_up_calls() {
         command.args([
             "lab", "explore", "--fault", "throttle", "--call", call, "--",
         ]);
-        run_child(command, "the_explorer_sees_all_calls_except_set_up_calls")
+        run_child(
+            command,
+            "subprocess::the_explorer_sees_all_calls_except_set_up_calls",
+        )
     };
     let (code, output) = explore("ListKeys");
     assert_eq!(code, Some(1), "expected a finding: {output}");
     let (code, output) = explore("CreateKey");
     assert_eq!(code, Some(3), "expected nothing to explore: {output}");
+}
+
+/// Catches a warning about an alias that is created after its fault, and a misspelled alias without a warning.
+#[tokio::test]
+async fn a_fault_warns_when_it_ends() {
+    if env::var_os(CHILD_ENV_VAR).is_some() {
+        let cluster = super::cluster_builder().start().unwrap();
+        for alias in ["alias/later", "alias/typo"] {
+            cluster
+                .answer(Answer::with("reset").to("DescribeKey").key(alias))
+                .unwrap();
+        }
+        let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
+        let key = kms.create_key().send().await.unwrap().key_metadata.unwrap();
+        let alias = kms.create_alias().alias_name("alias/later");
+        alias.target_key_id(key.key_id).send().await.unwrap();
+        kms.describe_key()
+            .key_id("alias/later")
+            .send()
+            .await
+            .unwrap_err();
+        return;
+    }
+    let (code, output) = run_child(
+        Command::new("env"),
+        "subprocess::a_fault_warns_when_it_ends",
+    );
+    assert!(
+        code == Some(0) && output.contains("alias/typo") && !output.contains("alias/later"),
+        "{output}"
+    );
 }

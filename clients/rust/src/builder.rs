@@ -70,6 +70,14 @@ impl Builder {
     /// flags. It resets that cluster unless another [`Cluster`] of this process is using it. It fails if the
     /// builder requires IAM enforcement and that cluster has none.
     pub fn start(self) -> Result<Cluster, Error> {
+        if self.has_flag("--role")
+            || std::env::var_os("KEYRUM_ROLE").is_some_and(|role| !role.is_empty())
+        {
+            return Err(Error(
+                "--role and KEYRUM_ROLE cannot change the credentials of a test's clients: remove the setting, and \
+                 take the credentials from `Cluster::as_role`".to_owned(),
+            ));
+        }
         let configured = self.program.clone().map(PathBuf::into_os_string);
         let configured = configured.or_else(|| std::env::var_os("KEYRUM_BIN"));
         let program = PathBuf::from(configured.unwrap_or_else(|| "keyrum".into()));

@@ -1,10 +1,11 @@
 //! The cluster handle, and its methods that run `keyrum` commands.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::sync::Arc;
 
+use crate::commands::Commands;
 use crate::explorer::Attachment;
-use crate::faults::LatestGuards;
+use crate::faults::{LatestGuards, PendingWarnings};
 use crate::process::Process;
 use crate::report::EndedFaults;
 use crate::{Answer, Builder, Error, Facts, FaultGuard, forward_warnings};
@@ -22,11 +23,12 @@ pub(crate) enum Server {
 /// If a test panics, the cluster's [report](Self::report) is printed.
 #[derive(Debug)]
 pub struct Cluster {
-    program: PathBuf,
+    pub(crate) commands: Arc<Commands>,
     pub(crate) server: Server,
     facts: Facts,
     pub(crate) ended_faults: EndedFaults,
     pub(crate) latest_guards: LatestGuards,
+    pub(crate) pending_warnings: PendingWarnings,
 }
 
 impl Drop for Cluster {
@@ -34,17 +36,19 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             eprint!("{}", self.report());
         }
+        self.warn_about_unmatched(None);
     }
 }
 
 impl Cluster {
     pub(crate) fn new(program: PathBuf, server: Server, facts: Facts) -> Self {
         Self {
-            program,
+            commands: Arc::new(Commands::new(program, &facts)),
             server,
             facts,
             ended_faults: EndedFaults::default(),
             latest_guards: LatestGuards::default(),
+            pending_warnings: PendingWarnings::default(),
         }
     }
 
@@ -74,7 +78,7 @@ impl Cluster {
     /// Runs a `keyrum` command against this cluster, such as `["fault", "delay", "50ms", "us-east-1"]`, and returns
     /// its standard output.
     pub fn command<const N: usize>(&self, arguments: [&str; N]) -> Result<String, Error> {
-        self.run(&arguments)
+        self.commands.run(&arguments)
     }
 
     /// Runs a `keyrum` command that controls the cluster, and prints the warnings in its output.
@@ -90,27 +94,7 @@ impl Cluster {
         if let Server::Explorer { .. } = self.server {
             arguments.extend(["--endpoint", self.endpoint()]);
         }
-        self.run(&arguments)
-    }
-
-    pub(crate) fn run(&self, arguments: &[&str]) -> Result<String, Error> {
-        let mut command = Command::new(&self.program);
-        command.args(arguments).stdin(Stdio::null());
-        let mut nodes = self.facts.regions.values().flat_map(|region| &region.nodes);
-        // A node's directory is DATA/REGION/node-ID.
-        if let Some(data) = nodes.next().and_then(|node| node.data.ancestors().nth(2)) {
-            command.env("KEYRUM_DATA", data);
-        }
-        let output = command.output();
-        let output =
-            output.map_err(|error| Error(format!("{}: {error}", self.program.display())))?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if output.status.success() {
-            forward_warnings(&text(&output.stderr));
-            Ok(text(&output.stdout))
-        } else {
-            Err(Error(text(&output.stderr).trim_end().to_owned()))
-        }
+        self.commands.run(&arguments)
     }
 
     /// Advances every Region's clock by a duration such as `8d`, and waits for due rotations and deletions.
@@ -158,6 +142,7 @@ impl Cluster {
 
     /// Clears all injected faults, restarts killed nodes and resumes paused nodes.
     pub fn heal(&self) -> Result<(), Error> {
+        self.warn_about_unmatched(None);
         self.control(&["fault", "heal"])
     }
 }

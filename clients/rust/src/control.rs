@@ -1,6 +1,7 @@
 //! The control API's operations on propagation, the call log, snapshots, nodes and the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -185,9 +186,7 @@ impl Cluster {
     /// Returns the cluster to a snapshot, and clears all faults and calls. A snapshot can be restored repeatedly.
     pub fn restore(&self, snapshot: &Snapshot) -> Result<(), Error> {
         let path = format!("snapshots/{}/restore", encode(&snapshot.0));
-        self.send(Request::new("POST", &path))?.check()?;
-        self.ended_faults.clear();
-        Ok(())
+        self.replace_state(|| self.send(Request::new("POST", &path))?.check())
     }
 
     /// Deletes a snapshot.
@@ -198,7 +197,14 @@ impl Cluster {
 
     /// Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes.
     pub fn reset(&self) -> Result<(), Error> {
-        reset(self.endpoint())?;
+        self.replace_state(|| reset(self.endpoint()))
+    }
+
+    /// Runs a reset or a restore, which ends all faults and sessions.
+    fn replace_state(&self, replace: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        self.warn_about_unmatched(None);
+        replace()?;
+        self.commands.generation.fetch_add(1, Ordering::Relaxed);
         self.ended_faults.clear();
         Ok(())
     }

@@ -74,6 +74,17 @@ impl LatestGuards {
     }
 }
 
+/// The cluster's warnings about active faults, by fault number. Each waits until its fault ends, because the test may
+/// still create the key or alias that the fault names.
+#[derive(Debug, Default)]
+pub(crate) struct PendingWarnings(Mutex<BTreeMap<u64, String>>);
+
+impl PendingWarnings {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// How a guard recognizes its fault.
 #[derive(Debug)]
 enum Target {
@@ -117,24 +128,27 @@ impl FaultGuard<'_> {
     fn end(&mut self) -> Result<(), Error> {
         let is_latest =
             self.cluster.latest_guards.counts().get(&self.number) == Some(&self.position);
-        let description = match self.target.take().filter(|_| is_latest) {
-            None => return Ok(()),
-            Some(Target::Reserved(description)) => description,
-            Some(Target::Reusable { kind, must_match }) => {
+        let Some(target) = self.target.take().filter(|_| is_latest) else {
+            return Ok(());
+        };
+        let description = match target {
+            Target::Reserved(description) => description,
+            Target::Reusable { kind, must_match } => {
                 let is_own =
                     |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
                 let Some(own) = self.cluster.faults()?.into_iter().find(is_own) else {
                     return Ok(());
                 };
-                if must_match && own.effect_count == 0 {
-                    let (number, description) = (own.number, &own.description);
-                    warn(&format!(
-                        "fault {number} ({description}) has affected no request: check its filters"
-                    ));
+                if must_match {
+                    let mut pending = self.cluster.pending_warnings.lock();
+                    pending
+                        .entry(self.number)
+                        .or_insert_with(|| "check its filters".to_owned());
                 }
                 own.description
             }
         };
+        self.cluster.warn_about_unmatched(Some(self.number));
         let path = format!("faults/{}", self.number);
         let response = self.cluster.send(Request::new("DELETE", &path))?;
         let was_already_cleared = response.status == 404;
@@ -157,12 +171,28 @@ impl Drop for FaultGuard<'_> {
 impl Cluster {
     /// Makes a Region fail all requests, and partitions it from the other Regions, until the guard is dropped.
     pub fn outage(&self, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
+        self.inject_outage(json!({}), region, mode)
+    }
+
+    /// Works like [`outage`](Self::outage), but STS and IAM stay up.
+    pub fn kms_outage(&self, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
+        self.inject_outage(json!({ "kms_only": true }), region, mode)
+    }
+
+    fn inject_outage(
+        &self,
+        mut fault: Value,
+        region: &str,
+        mode: OutageMode,
+    ) -> Result<FaultGuard<'_>, Error> {
         let mode = match mode {
             OutageMode::Unavailable => "unavailable",
             OutageMode::Refused => "refused",
             OutageMode::Hanging => "hanging",
         };
-        let fault = json!({ "fault": "outage", "region": region, "mode": mode });
+        for (name, value) in [("fault", "outage"), ("region", region), ("mode", mode)] {
+            fault[name] = value.into();
+        }
         self.inject(&fault, &format!("outage of {region} ({mode})"))
     }
 
@@ -229,9 +259,10 @@ impl Cluster {
     }
 
     fn guard(&self, Injected { number, warning }: Injected, target: Target) -> FaultGuard<'_> {
-        if let Some(warning) = warning {
-            warn(&warning);
-        }
+        match warning {
+            Some(warning) => self.pending_warnings.lock().insert(number, warning),
+            None => self.pending_warnings.lock().remove(&number),
+        };
         let mut counts = self.latest_guards.counts();
         let count = counts.entry(number).or_default();
         *count += 1;
@@ -240,6 +271,29 @@ impl Cluster {
             number,
             position: *count,
             target: Some(target),
+        }
+    }
+
+    /// Prints the pending warning of a fault that is about to end, or those of all faults, unless it has had an effect.
+    pub(crate) fn warn_about_unmatched(&self, ending: Option<u64>) {
+        let is_ending =
+            |number: &u64, _: &mut String| ending.is_none_or(|ending| ending == *number);
+        let warnings: Vec<_> = self
+            .pending_warnings
+            .lock()
+            .extract_if(.., is_ending)
+            .collect();
+        for (number, warning) in warnings {
+            // A cluster that does not respond fails the caller's own request.
+            let mut parts = self.faults().unwrap_or_default();
+            parts.retain(|part| part.number == number);
+            if let Some(ActiveFault { description, .. }) = parts.first()
+                && parts.iter().all(|part| part.effect_count == 0)
+            {
+                warn(&format!(
+                    "fault {number} ({description}) has affected no request: {warning}"
+                ));
+            }
         }
     }
 

@@ -26,6 +26,7 @@
 mod answer;
 mod builder;
 mod cluster;
+mod commands;
 mod control;
 mod explorer;
 mod facts;
@@ -33,6 +34,7 @@ mod faults;
 mod http;
 mod process;
 mod report;
+mod role;
 mod workload;
 
 use std::fmt;
@@ -46,6 +48,7 @@ pub use control::{Call, Message, Snapshot, Step};
 pub use explorer::SetupGuard;
 pub use facts::{Facts, Node, Nodes};
 pub use faults::{ActiveFault, FaultGuard, OutageMode};
+pub use role::Role;
 pub use workload::{ServiceCall, Session};
 
 /// How long a cluster may take to start, and how long a reset may wait for another one.

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::commands::Commands;
 use crate::{Cluster, Error};
 
 /// The credentials of a role session, for the AWS SDK's `Credentials::new`.
@@ -33,6 +34,16 @@ impl Cluster {
     /// `ACCOUNT:role/NAME` or an ARN. `source_arn` is the function, task or instance that runs as the role, for a trust
     /// policy that tests it.
     pub fn create_session(&self, role: &str, source_arn: Option<&str>) -> Result<Session, Error> {
+        self.commands.create_session(role, source_arn)
+    }
+}
+
+impl Commands {
+    pub(crate) fn create_session(
+        &self,
+        role: &str,
+        source_arn: Option<&str>,
+    ) -> Result<Session, Error> {
         let mut arguments = vec!["identity", "create-session", "--json"];
         arguments.extend(source_arn.into_iter().flat_map(|arn| ["--source-arn", arn]));
         arguments.extend(["--", role]);

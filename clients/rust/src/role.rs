@@ -1,0 +1,70 @@
+//! A role whose credentials stay valid across resets of the cluster.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::commands::Commands;
+use crate::{Cluster, Error, Session};
+
+/// The role that an application runs as. It does not borrow the cluster, so an SDK's credentials provider can own it.
+#[derive(Debug, Clone)]
+#[must_use = "only clients that get their credentials from this value run as the role"]
+pub struct Role {
+    commands: Arc<Commands>,
+    endpoint: String,
+    name: String,
+    source_arn: Option<String>,
+    /// The latest session, with the cluster's generation at the time.
+    latest: Arc<Mutex<Option<(u64, Session)>>>,
+}
+
+impl Role {
+    /// Returns a valid session. The first call after a reset or a restore creates a new one.
+    pub fn session(&self) -> Result<Session, Error> {
+        let generation = self.commands.generation.load(Ordering::Relaxed);
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, session)) = latest
+            .as_ref()
+            .filter(|(issued_in, _)| *issued_in == generation)
+        {
+            return Ok(session.clone());
+        }
+        let session = self
+            .commands
+            .create_session(&self.name, self.source_arn.as_deref())?;
+        *latest = Some((generation, session.clone()));
+        Ok(session)
+    }
+
+    /// Makes the KMS and STS clients of a child process call the cluster as this role.
+    pub fn apply_to(&self, child: &mut std::process::Command) -> Result<(), Error> {
+        let session = self.session()?;
+        child
+            .env("AWS_ENDPOINT_URL_KMS", &self.endpoint)
+            .env("AWS_ENDPOINT_URL_STS", &self.endpoint)
+            .env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false")
+            .env("AWS_ACCESS_KEY_ID", session.access_key_id)
+            .env("AWS_SECRET_ACCESS_KEY", session.secret_access_key)
+            .env("AWS_SESSION_TOKEN", session.session_token)
+            // Some SDKs prefer these variables to the ones above.
+            .env_remove("AWS_SECURITY_TOKEN")
+            .env_remove("AWS_PROFILE");
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// Returns the credentials of a role for SDK clients and child processes. Fails if the role cannot be assumed. The
+    /// arguments are those of [`create_session`](Self::create_session).
+    pub fn as_role(&self, role: &str, source_arn: Option<&str>) -> Result<Role, Error> {
+        let role = Role {
+            commands: self.commands.clone(),
+            endpoint: self.endpoint().to_owned(),
+            name: role.to_owned(),
+            source_arn: source_arn.map(str::to_owned),
+            latest: Arc::default(),
+        };
+        role.session()?;
+        Ok(role)
+    }
+}
