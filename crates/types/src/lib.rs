@@ -19,10 +19,13 @@ mod key_store;
 mod mechanism;
 mod operation;
 pub mod planted;
+mod principal_name;
 pub mod record;
 mod region;
+mod rpc_topic;
 mod sealed;
 mod spec;
+mod suggestion;
 mod terminal;
 pub mod text;
 mod units;
@@ -45,12 +48,15 @@ pub use key_store::{
 };
 pub use mechanism::{Mechanism, Switchboard, Switches};
 pub use operation::{AuditFields, Descriptor, Operation, Rate};
+pub use principal_name::{IamName, PrincipalError, PrincipalName};
 pub use region::{InvalidRegion, Region};
+pub use rpc_topic::RpcTopic;
 pub use sealed::{SEALING_FORMAT, SealedMaterial};
 pub use spec::{
     DataKeyPairSpec, EncapsulationAlgorithm, EncryptionAlgorithm, KeyAgreementAlgorithm, KeyFamily,
     MacAlgorithm, MessageType, SigningAlgorithm, WrappingAlgorithm, WrappingKeySpec,
 };
+pub use suggestion::similar_names;
 pub use terminal::escape_for_terminal;
 pub use units::{
     AccountId, InvalidAccountId, LogIndex, NodeId, RotationDays, RotationDaysOutOfRange,

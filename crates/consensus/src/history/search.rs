@@ -8,7 +8,7 @@ use std::io;
 
 use keyrum_state::Event;
 use keyrum_store::{IndexRange, LogRow, Ranges, Schema, Search, SearchResult, Store, Term};
-use keyrum_types::{AliasName, KeyId, LogIndex};
+use keyrum_types::{AliasName, KeyId, LogIndex, PrincipalName};
 use serde::{Deserialize, Serialize};
 
 use super::HistoryEntry;
@@ -37,8 +37,7 @@ pub struct HistoryFilter {
     pub key_id: Option<KeyId>,
     /// An event concerns this alias.
     pub alias: Option<AliasName>,
-    /// The caller is this ARN, `ACCOUNT:user/NAME`, `ACCOUNT:root` or a session of `ACCOUNT:role/NAME`, or belongs to
-    /// this account.
+    /// This [`PrincipalName`] selects the caller. Only a name with an account can use the index.
     pub principal: Option<String>,
     /// The command has this name.
     pub operation: Option<String>,
@@ -96,14 +95,18 @@ impl HistoryFilter {
     /// Returns whether an entry meets all conditions.
     pub fn matches(&self, entry: &HistoryEntry) -> bool {
         let any_event = |test: &dyn Fn(&Event) -> bool| entry.events.iter().any(test);
-        let principal = self.principal.as_deref().map(short_name);
+        let is_caller = |text: &str| {
+            let name = text.parse::<PrincipalName>().ok();
+            name.zip(entry.caller.as_deref())
+                .is_some_and(|(name, caller)| name.matches(caller))
+        };
         let times = self.since_ms.unwrap_or(0)..=self.until_ms.unwrap_or(u64::MAX);
         times.contains(&entry.at.0)
             && self
                 .operation
                 .as_ref()
                 .is_none_or(|name| *name == entry.command)
-            && principal.is_none_or(|name| caller_names(entry).contains(&name))
+            && self.principal.as_deref().is_none_or(is_caller)
             && self
                 .key_id
                 .is_none_or(|id| any_event(&|event| concerns_key(event, id)))
@@ -136,7 +139,9 @@ impl HistoryFilter {
         let principal = self
             .principal
             .as_ref()
-            .map(|name| Term::new(PRINCIPAL_TAG, short_name(name).as_bytes()));
+            .and_then(|text| text.parse::<PrincipalName>().ok())
+            .filter(|name| name.account().is_some())
+            .map(|name| Term::new(PRINCIPAL_TAG, name.to_string().as_bytes()));
         [key, alias, operation, principal]
             .into_iter()
             .flatten()
@@ -158,36 +163,17 @@ fn aliases(event: &Event) -> &[AliasName] {
     }
 }
 
-/// Shortens an ARN to `ACCOUNT:RESOURCE`, without the path of a user or role. Other names stay as they are.
-fn short_name(name: &str) -> String {
-    // Drop `arn:partition:service:region:`.
-    let name = name
-        .strip_prefix("arn:")
-        .and_then(|rest| rest.splitn(4, ':').nth(3))
-        .unwrap_or(name);
-    // Keep only the text before the first slash and after the last one.
-    match name.split_once('/').zip(name.rsplit_once('/')) {
-        Some(((kind, _), (_, last))) if kind.ends_with(":user") || kind.ends_with(":role") => {
-            format!("{kind}/{last}")
-        }
-        _ => name.to_owned(),
-    }
-}
-
-/// Returns the short names that select an entry's caller: its own, its account's and, for a session, its role's.
+/// Returns the names under which an entry's caller is indexed: its own, its account's and, for a session, its role's.
 fn caller_names(entry: &HistoryEntry) -> Vec<String> {
-    let Some(caller) = entry.caller.as_deref().map(short_name) else {
+    let Some(Ok(caller)) = entry.caller.as_deref().map(str::parse::<PrincipalName>) else {
         return Vec::new();
     };
-    let (account, resource) = caller.split_once(':').unwrap_or((&caller, ""));
-    let role = resource
-        .strip_prefix("assumed-role/")
-        .and_then(|session| session.split('/').next());
-    let (account, role) = (
-        account.to_owned(),
-        role.map(|role| format!("{account}:role/{role}")),
-    );
-    [caller, account].into_iter().chain(role).collect()
+    let mut names = vec![caller.to_string()];
+    names.extend(caller.account().map(|account| account.to_string()));
+    if let PrincipalName::Session(role, _) = caller {
+        names.push(PrincipalName::Role(role).to_string());
+    }
+    names
 }
 
 /// Appends a row's index terms to `terms`, and returns the row's time in milliseconds.

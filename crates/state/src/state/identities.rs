@@ -253,6 +253,19 @@ impl State {
         }
     }
 
+    /// Returns the ARNs of all users and roles.
+    pub fn principal_arns(&self) -> Vec<String> {
+        let partition = self.region().partition();
+        let arns = self
+            .identities()
+            .filter_map(|record| match &record.identity {
+                Identity::User(user) => Some(user.arn(partition)),
+                Identity::Role(role) => Some(role.arn(partition)),
+                _ => None,
+            });
+        arns.collect()
+    }
+
     /// Returns whether an account has a role of this name, ignoring case.
     pub fn role_is_declared(&self, account: AccountId, name: &str) -> bool {
         let name = IdentityName::Role(account, name.to_owned());

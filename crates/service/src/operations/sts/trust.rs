@@ -9,10 +9,8 @@ use keyrum_authz::{
     AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy,
     NamedPrincipal, PolicyKind, PrincipalKind, Requester, ResourceSide, decide, names_provider,
 };
-use keyrum_state::{
-    Caller, Feature, Identity, Role, SOURCE_ACCOUNT, State, global_condition_values,
-};
-use keyrum_types::{AccountId, UnixMillis};
+use keyrum_state::{Caller, Feature, Role, SOURCE_ACCOUNT, State, global_condition_values};
+use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName, UnixMillis};
 
 use super::{
     AssumeRoleInput, HOUR_SECONDS, ROLE_SECONDS_MAX, RoleRequest, StsError, access_denied,
@@ -59,70 +57,61 @@ pub struct WebIdentityClaims {
     pub expires: u64,
 }
 
+/// Returns the role that a [`PrincipalName`] selects for a caller.
+fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Role, StsError> {
+    let shown = format!("{:.200}", text.escape_debug().to_string());
+    let unknown = |similar: &[String]| {
+        let hint = match similar {
+            [] => "Create it first, or run `keyrum identity list` to see the roles.".to_owned(),
+            _ => format!("Did you mean {}?", similar.join(", ")),
+        };
+        StsError::Validation(format!("The role {shown} does not exist. {hint}"))
+    };
+    let wanted = match text.parse() {
+        Ok(PrincipalName::Role(role)) => role,
+        // Only a role can be meant here, so even a number is a name.
+        _ if !text.contains([':', '/']) => IamName::bare(&shown),
+        _ => {
+            return Err(StsError::Validation(format!(
+                "{shown} is not the name of a role. Use NAME, role/NAME, 111122223333:role/NAME or a role's ARN."
+            )));
+        }
+    };
+    let mut arns = state.principal_arns();
+    arns.retain(|arn| arn.contains(":role/"));
+    let found = wanted
+        .resolve_role(caller.account, &arns)
+        .map_err(|error| match error {
+            PrincipalError::Invalid(_) => unknown(&[]),
+            PrincipalError::Unknown(_, similar) => unknown(&similar),
+            PrincipalError::Ambiguous(_, arns) => StsError::Validation(format!(
+                "Several accounts have a role {}, so the name is ambiguous. Use its ARN: {}.",
+                wanted.name,
+                arns.join(", ")
+            )),
+        })?;
+    let role = found
+        .account
+        .and_then(|account| state.role(account, &found.name));
+    let role = role.ok_or_else(|| unknown(&[]))?;
+    // The path and the partition are optional, but a wrong one would fail in AWS.
+    let partition = state.region().partition();
+    let has_wrong_path = !wanted.path.is_empty() && wanted.path != found.path;
+    let has_wrong_prefix =
+        text.starts_with("arn:") && !text.starts_with(&format!("arn:{partition}:iam:"));
+    if has_wrong_path || has_wrong_prefix {
+        return Err(unknown(&[role.arn(partition)]));
+    }
+    Ok(role)
+}
+
 /// Completes the request of an [`Applicant::TrustedService`] with the role's ARN and the default duration.
-///
-/// The role is given as an ARN, `ACCOUNT:role/NAME` or `NAME`. A name alone means the role in the caller's account, or
-/// else in the only account that has one.
 pub(super) fn complete_request(
     state: &State,
     caller: &Caller,
     input: &mut AssumeRoleInput,
 ) -> Result<(), StsError> {
-    let text = input.role_arn.as_deref().unwrap_or_default();
-    let (partition, name) = (
-        state.region().partition(),
-        text.rsplit('/').next().unwrap_or(text),
-    );
-    // The ARN may lack the role's path.
-    let is_named = |role: &Role| {
-        let short = format!("{}:role/{name}", role.account);
-        role.name == name
-            && [
-                name,
-                &short,
-                &format!("arn:{partition}:iam::{short}"),
-                &role.arn(partition),
-            ]
-            .contains(&text)
-    };
-    let roles = state
-        .identities()
-        .filter_map(|record| match &record.identity {
-            Identity::Role(role) => Some(role),
-            _ => None,
-        });
-    let (mut found, others): (Vec<_>, Vec<_>) = roles.partition(|role| is_named(role));
-    if found.iter().any(|role| role.account == caller.account) {
-        found.retain(|role| role.account == caller.account);
-    }
-    let list = |roles: &[&Role]| {
-        Vec::from_iter(roles.iter().take(5).map(|role| role.arn(partition))).join(", ")
-    };
-    let role = match found[..] {
-        [role] => role,
-        [] => {
-            let name = name.to_ascii_lowercase();
-            let similar = others
-                .iter()
-                .filter(|role| role.name.to_ascii_lowercase().contains(&name));
-            let hint = match list(&Vec::from_iter(similar.copied())) {
-                similar if similar.is_empty() => {
-                    "Create it first, or run `keyrum identity list` to see the roles.".to_owned()
-                }
-                similar => format!("Did you mean {similar}?"),
-            };
-            return Err(StsError::Validation(format!(
-                "The role {:.200} does not exist. {hint}",
-                text.escape_debug().to_string()
-            )));
-        }
-        _ => {
-            return Err(StsError::Validation(format!(
-                "Several accounts have a role {name}. Use its ARN: {}.",
-                list(&found)
-            )));
-        }
-    };
+    let role = find_role(state, caller, input.role_arn.as_deref().unwrap_or_default())?;
     // The role's maximum does not limit the sessions of AWS services. Source: IAM API Reference, `MaxSessionDuration`.
     let seconds = if trusted_services(role).is_empty() {
         role.session_seconds_max
@@ -130,7 +119,7 @@ pub(super) fn complete_request(
         ROLE_SECONDS_MAX
     };
     input.duration_seconds.get_or_insert(seconds.into());
-    input.role_arn = Some(role.arn(partition));
+    input.role_arn = Some(role.arn(state.region().partition()));
     Ok(())
 }
 
