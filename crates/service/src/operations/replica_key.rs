@@ -1,5 +1,4 @@
-//! Implements ReplicateKey and UpdatePrimaryRegion, which change a multi-Region key's *family*: its primary and replica
-//! keys.
+//! Implements ReplicateKey and UpdatePrimaryRegion, which change a multi-Region key's [`Family`](keyrum_state::Family).
 //!
 //! Only the log of the primary's Region decides these operations. The node first checks that the target Region has a
 //! quorum. If that Region does not confirm this within 3 seconds, the request fails without changing anything.
@@ -90,10 +89,11 @@ impl Service {
         let region: Option<Region> = input.region.parse().ok();
         let own_partition = self.region().partition();
         let is_valid_target = match &region {
-            // A cluster may have Regions in several partitions, but a key cannot span two.
+            // A cluster may have Regions in several partitions, but a key cannot span two. A dry run does not
+            // start a Region on first use as a real request does, so it accepts one that is not running.
             Some(region) => {
                 region.partition() == own_partition
-                    && self.replication().is_known_region(region).await
+                    && (ctx.dry_run || self.replication().is_known_region(region).await)
             }
             None => false,
         };
@@ -122,6 +122,9 @@ impl Service {
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
         self.preview_family_command(ctx, command(to)).await?;
         check_tag_characters(&input.tags)?;
+        if ctx.dry_run {
+            return Err(ServiceError::DryRun);
+        }
         self.replication()
             .check_region_reachable(to, deadline)
             .await?;
@@ -220,6 +223,9 @@ impl Service {
         if preview.is_empty() {
             return Ok(());
         }
+        if ctx.dry_run {
+            return Err(ServiceError::DryRun);
+        }
         self.replication()
             .check_region_reachable(to, deadline)
             .await?;
@@ -239,6 +245,17 @@ impl Service {
         }
         let result = timeout_at(deadline, self.wait_for_move_result(key, to, applied.index)).await;
         result.map_err(unknown)?
+    }
+
+    /// Runs the checks that this Region makes as the new primary Region of UpdatePrimaryRegion, without any effect.
+    pub async fn preview_as_new_primary(
+        &self,
+        ctx: &RequestContext,
+        key: KeyRef,
+    ) -> Result<(), ServiceError> {
+        let state = self.inner.group.read(ReadMode::Linearizable).await?;
+        let (caller, now) = (self.log().caller_for_log(ctx), self.inner.world.clock.now());
+        Ok(state.preview_move_request(&caller, key, now)?)
     }
 
     /// Waits for the result of the primary move that the log entry at `request_index` started.
@@ -296,9 +313,6 @@ impl Service {
         ctx: &RequestContext,
         command: Command,
     ) -> Result<Vec<Event>, ServiceError> {
-        if ctx.dry_run {
-            return Err(self.log().dry_run_on_latest(ctx, &command).await);
-        }
         let caller = self.log().caller_for_log(ctx);
         if let Some(stale) = self.faults().stale_state(ctx.mode) {
             self.faults()

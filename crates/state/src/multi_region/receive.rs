@@ -4,12 +4,8 @@
 //!
 //! Terms:
 //!
-//! - A *family* is a primary key together with its replicas, and each of these keys is a *member*.
-//! - A *record* holds the members' shared properties. Its version number, the *stamp*, consists of an *epoch*, which
-//!   increases with each new primary, and a version. The epoch includes a *family ID*, which distinguishes unrelated
-//!   families that have the same key ID.
-//! - The *roster* is the record's list of members, with the key material that each has *confirmed* storing. A member's
-//!   *incarnation* distinguishes it from an earlier, deleted one in the same Region, which left a *tombstone*.
+//! - [`Family`] defines the terms for a multi-Region key. A deleted member leaves a *tombstone*.
+//! - A stamp's epoch includes a *family ID*, which distinguishes unrelated families that have the same key ID.
 //! - A *move* is a change of primary Region: the old primary *steps down*, and then the new one *steps up*.
 //! - A family is *recovering* while an operator repairs it after a Region has lost part of its log. It then has no
 //!   primary, and its records have version 0.
@@ -248,6 +244,30 @@ fn remove_replica(
     events
 }
 
+/// Checks that a caller may make this Region's replica the primary, and that the replica is enabled.
+fn check_new_primary(state: &State, caller: &Caller, key: KeyRef) -> Result<(), Refusal> {
+    let conditions = NewPrimaryConditions(state.region());
+    let target = permit_key(state, caller, key, "UpdatePrimaryRegion", &conditions)?;
+    require_enabled(target.key())
+}
+
+impl State {
+    /// Returns how this Region would respond to a caller's `MoveRequest` that arrives at the system time `now`.
+    pub fn preview_move_request(
+        &self,
+        caller: &Caller,
+        key: KeyRef,
+        now: UnixMillis,
+    ) -> Result<(), Refusal> {
+        let mut received = caller
+            .to_message_form()
+            .to_local_form(self, self.region_time(now));
+        // A what-if question can set the condition keys that a message derives, such as the time.
+        received.conditions.extend(caller.conditions.clone());
+        check_new_primary(self, &received, key)
+    }
+}
+
 /// Decides whether this replica accepts a `MoveRequest`, and returns the event that sends the response. `state` must
 /// already include the request's record.
 fn decide_move_request(
@@ -265,11 +285,7 @@ fn decide_move_request(
         };
         vec![(from.clone(), message)]
     };
-    let conditions = NewPrimaryConditions(state.region());
-    let allowed = permit_key(state, caller, key_ref, "UpdatePrimaryRegion", &conditions);
-    let allowed = allowed.and_then(|target| {
-        let key = target.key();
-        require_enabled(key)?;
+    let allowed = check_new_primary(state, caller, key_ref).and_then(|()| {
         let family = state.family(key_ref).filter(|family| {
             // Rejects an outdated request, such as one from a previous primary.
             family.primary == *from && family.stamp == record.stamp
