@@ -42,6 +42,15 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
+/// What opening a file does if the file does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfMissing {
+    /// It returns an error.
+    Fail,
+    /// It creates an empty file.
+    Create,
+}
+
 /// The open, locked directory of a store. Dropping it releases the lock.
 ///
 /// A change survives a power loss only after the matching sync: `DiskFile::sync` for a file's contents, and `sync_dir`
@@ -51,8 +60,18 @@ pub trait StoreDir: Send + Sync {
     /// Returns the directory's path, for error messages.
     fn display_path(&self) -> String;
 
-    /// Opens a file for reading and writing. If `create` is set, creates a missing file.
-    fn open_file(&self, name: &str, create: bool) -> io::Result<Box<dyn DiskFile>>;
+    /// Opens a file for reading and writing.
+    fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>>;
+
+    /// Opens a file that must exist.
+    fn open_file(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        self.open(name, IfMissing::Fail)
+    }
+
+    /// Opens a file, and creates it if it is missing.
+    fn open_or_create_file(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        self.open(name, IfMissing::Create)
+    }
 
     /// Returns the sorted names of the files in a subdirectory.
     fn list_files(&self, subdir: &str) -> io::Result<Vec<String>>;

@@ -80,8 +80,7 @@ impl Journal {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            let create_if_missing = true;
-            let file = dir.open_file(&unfinished, create_if_missing)?;
+            let file = dir.open_or_create_file(&unfinished)?;
             file.write_at(0, records)?;
             Ok(file)
         };
@@ -156,8 +155,7 @@ pub(crate) fn first_row_and_length(
     let path = path(subdir, first);
     let name = format!("{}/{path}", dir.display_path());
     let read = || -> io::Result<_> {
-        let create_if_missing = false;
-        let file = dir.open_file(&path, create_if_missing)?;
+        let file = dir.open_file(&path)?;
         // Read one page to get the record's length, and then the whole record.
         let mut bytes = vec![0; PAGE_BYTES];
         file.read_at(0, &mut bytes)?;
@@ -196,10 +194,7 @@ impl SegmentReader {
     pub(crate) fn open(dir: &dyn StoreDir, subdir: &str, first: u64) -> Result<Self, StoreError> {
         let path = path(subdir, first);
         let name = format!("{}/{path}", dir.display_path());
-        let create_if_missing = false;
-        let read = dir
-            .open_file(&path, create_if_missing)
-            .and_then(|file| read_all(&*file));
+        let read = dir.open_file(&path).and_then(|file| read_all(&*file));
         if let Err(error) = &read
             && error.kind() == io::ErrorKind::NotFound
         {

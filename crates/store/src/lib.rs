@@ -36,7 +36,7 @@ pub use disk::failing::{DiskFault, DiskFaults, FailingDisk};
 pub use disk::real::RealDisk;
 pub use disk::sim::{CrashEffects, CrashMode, SimDisk};
 pub use disk::timed::{SyncObserver, TimedDisk};
-pub use disk::{Database, Disk, DiskFile, DiskSpace, StoreDir};
+pub use disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
 pub use error::StoreError;
 pub use index::{Schema, Search, SearchResult, Term};
 pub use ranges::{IndexRange, Ranges};

@@ -166,8 +166,7 @@ pub(crate) fn remove(dir: &dyn StoreDir) -> Result<(), StoreError> {
 
 /// Reads the journal file. A missing file counts as empty.
 fn read_old_journal(dir: &dyn StoreDir) -> io::Result<Vec<u8>> {
-    let create = false;
-    match dir.open_file(OLD_JOURNAL_FILE, create) {
+    match dir.open_file(OLD_JOURNAL_FILE) {
         Ok(file) => read_all(&*file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),

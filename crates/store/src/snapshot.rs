@@ -88,8 +88,7 @@ pub(crate) fn bytes(dir: &dyn StoreDir, index: LogIndex) -> Option<u64> {
 }
 
 fn open_existing(dir: &dyn StoreDir, name: &str) -> io::Result<Box<dyn DiskFile>> {
-    let create = false;
-    dir.open_file(name, create)
+    dir.open_file(name)
 }
 
 /// Removes the temporary files of interrupted writes.
@@ -113,8 +112,7 @@ pub(crate) fn write_temporary(
     if open_existing(dir, &name).is_ok() {
         dir.remove(&name)?;
     }
-    let create = true;
-    let file = dir.open_file(&name, create)?;
+    let file = dir.open_or_create_file(&name)?;
     let mut offset = 0;
     let mut put = |bytes: &[u8]| -> io::Result<()> {
         file.write_at(offset, bytes)?;

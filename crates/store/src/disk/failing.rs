@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::StoreError;
-use crate::disk::{Database, Disk, DiskFile, DiskSpace, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
 
 /// A disk fault, which stays active until it is cleared. The first `after` operations of the affected kind still
 /// succeed.
@@ -197,9 +197,9 @@ impl StoreDir for FailingDir {
         self.inner.display_path()
     }
 
-    fn open_file(&self, name: &str, create: bool) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
         Ok(Box::new(FailingFile {
-            inner: self.inner.open_file(name, create)?,
+            inner: self.inner.open(name, if_missing)?,
             faults: self.faults.clone(),
         }))
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use keyrum_types::durability;
 
-use crate::disk::{Database, Disk, DiskFile, DiskSpace, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
 use crate::error::IoContext;
 use crate::journal::{HISTORY, LOG};
 use crate::sled_db::SledDatabase;
@@ -148,11 +148,11 @@ impl StoreDir for RealDir {
         self.path.display().to_string()
     }
 
-    fn open_file(&self, name: &str, create: bool) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
         let file = File::options()
             .read(true)
             .write(true)
-            .create(create)
+            .create(if_missing == IfMissing::Create)
             .truncate(false)
             .open(self.path.join(name))?;
         Ok(Box::new(RealFile(file)))

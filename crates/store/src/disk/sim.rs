@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_types::planted::{self, Bug};
 
-use crate::disk::{Database, Disk, DiskFile, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, IfMissing, StoreDir};
 use crate::journal::record::PAGE_BYTES;
 use crate::{StoreError, journal};
 
@@ -523,12 +523,12 @@ impl StoreDir for SimDir {
         self.0.path.display().to_string()
     }
 
-    fn open_file(&self, name: &str, create: bool) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
         let inode = self
             .0
             .with_dir(|dir_state| match dir_state.names.get(name) {
                 Some(inode) => Ok(*inode),
-                None if create => {
+                None if if_missing == IfMissing::Create => {
                     let inode = dir_state.next_inode;
                     dir_state.next_inode += 1;
                     dir_state.files.insert(inode, Inode::default());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::StoreError;
-use crate::disk::{Database, Disk, DiskFile, DiskSpace, StoreDir};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};
 use crate::journal::LOG;
 
 /// A callback that receives the duration of each sync of the log. It runs on the syncing thread, so it must be quick.
@@ -56,8 +56,8 @@ impl StoreDir for TimedDir {
         self.inner.display_path()
     }
 
-    fn open_file(&self, name: &str, create: bool) -> io::Result<Box<dyn DiskFile>> {
-        let inner = self.inner.open_file(name, create)?;
+    fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
+        let inner = self.inner.open(name, if_missing)?;
         let subdir = name.split_once('/').map(|(subdir, _)| subdir);
         Ok(match subdir {
             Some(LOG) => Box::new(TimedFile {

@@ -42,8 +42,7 @@ impl Patch {
             let names = dir.list_files(HISTORY)?;
             let ranges = names.iter().filter_map(|name| parse_range(name));
             let patches = ranges.map(|(from, through)| {
-                let create = false;
-                let bytes = dir.open_file(&path(from, through), create)?.len()?;
+                let bytes = dir.open_file(&path(from, through))?.len()?;
                 Ok(Self {
                     from,
                     through,
@@ -70,8 +69,7 @@ impl Patch {
         let path = path(from, through);
         let write = || -> io::Result<()> {
             let unfinished = format!("{path}.new");
-            let create = true;
-            let file = dir.open_file(&unfinished, create)?;
+            let file = dir.open_or_create_file(&unfinished)?;
             file.write_at(0, &bytes)?;
             file.sync()?;
             dir.rename(&unfinished, &path)
@@ -93,9 +91,8 @@ impl Patch {
     /// Reads all rows.
     pub(crate) fn read(&self, dir: &dyn StoreDir) -> Result<Vec<LogRow>, StoreError> {
         let name = format!("{}/{}", dir.display_path(), self.path());
-        let create = false;
         let read = dir
-            .open_file(&self.path(), create)
+            .open_file(&self.path())
             .and_then(|file| read_all(&*file));
         let bytes = Bytes::from(read.io_context(&name, "reading")?);
         match record::parse(&bytes) {

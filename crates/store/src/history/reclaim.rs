@@ -98,8 +98,7 @@ pub(crate) fn reclaim(dir: &dyn StoreDir, budget: &Budget) -> Result<(), StoreEr
     let first_kept_number = segments[first_kept].number;
     let marker = format!("{HISTORY}/{MARKER_PREFIX}{floor}.{first_kept_number}");
     let delete = || -> io::Result<()> {
-        let create = true;
-        dir.open_file(&marker, create)?;
+        dir.open_or_create_file(&marker)?;
         dir.sync_dir(HISTORY)?;
         obsolete.iter().try_for_each(|path| dir.remove(path))
     };

@@ -206,8 +206,7 @@ impl RowLocator {
                     return Ok(());
                 };
                 let next = list.extents.get(at + 1).copied();
-                let create = false;
-                let file = dir.open_file(&journal::path(self.subdir, extent.segment), create);
+                let file = dir.open_file(&journal::path(self.subdir, extent.segment));
                 (extent, next, file)
             };
             let path = journal::path(self.subdir, extent.segment);

@@ -63,11 +63,7 @@ pub(crate) fn path(dir: &dyn StoreDir) -> String {
 /// Reads a directory's mark.
 pub(crate) fn read(dir: &dyn StoreDir) -> Result<MarkContents, StoreError> {
     let path = path(dir);
-    let create_if_missing = false;
-    let slots = match dir
-        .open_file(FILE, create_if_missing)
-        .and_then(|file| read_all(&*file))
-    {
+    let slots = match dir.open_file(FILE).and_then(|file| read_all(&*file)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(MarkContents::Missing),
         read => read.io_context(&path, "reading")?,
     };
@@ -108,8 +104,7 @@ impl MarkFile {
     /// failed sync its contents may exist only in the page cache.
     pub(crate) fn create(dir: &dyn StoreDir, next_record: u64) -> Result<Self, StoreError> {
         let create = || -> io::Result<_> {
-            let create_if_missing = true;
-            let file = dir.open_file(NEW_FILE, create_if_missing)?;
+            let file = dir.open_or_create_file(NEW_FILE)?;
             // Write both slots, with the sequence numbers 1 and 2, so that the corruption of one cannot bring back an
             // older value.
             file.write_at(

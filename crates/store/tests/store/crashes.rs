@@ -538,7 +538,7 @@ fn a_corrupt_log_is_rejected_unless_only_its_last_record_is_torn() {
     const PAGE: u64 = 4096;
     let corrupt = |disk: &SimDisk, offset: u64| {
         let dir = disk.shared().open(Path::new(STORE_DIR)).unwrap();
-        let file = dir.open_file(LOG_FILE, false).unwrap();
+        let file = dir.open_file(LOG_FILE).unwrap();
         let mut byte = [0];
         file.read_at(offset, &mut byte).unwrap();
         file.write_at(offset, &[byte[0] ^ 4]).unwrap();
@@ -675,7 +675,7 @@ fn corruption_in_older_history_is_reported_on_read() {
     let files = dir.list_files("history").unwrap();
     assert!(files.len() > 4, "{files:?}");
     // This offset is in the segment's second record.
-    let file = dir.open_file(&format!("history/{}", files[1]), false);
+    let file = dir.open_file(&format!("history/{}", files[1]));
     file.unwrap().write_at(24_000, &[1; 8]).unwrap();
     drop(dir);
     let store = open();

@@ -42,8 +42,7 @@ fn open(disk: &SimDisk) -> Result<Store, StoreError> {
 }
 
 fn write_synced(dir: &dyn StoreDir, file: &str, bytes: &[u8]) {
-    let create = true;
-    let written = dir.open_file(file, create).unwrap();
+    let written = dir.open_or_create_file(file).unwrap();
     written.write_at(0, bytes).unwrap();
     written.sync().unwrap();
 }
