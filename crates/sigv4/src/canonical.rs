@@ -207,20 +207,20 @@ fn canonical_query(query: &str, signature_in_query: bool, out: &mut Vec<u8>) {
 }
 
 fn reencode(text: &str) -> Vec<u8> {
-    percent_encode(&url_decode(text))
+    percent_encode(url_decode(text)).into_bytes()
 }
 
-fn percent_encode(bytes: &[u8]) -> Vec<u8> {
+/// Percent-encodes every byte except the unreserved characters of RFC 3986.
+pub fn percent_encode(text: impl AsRef<[u8]>) -> String {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let mut out = Vec::with_capacity(bytes.len());
-    for &byte in bytes {
+    let digit = |value: u8| char::from(HEX[usize::from(value)]);
+    let mut out = String::with_capacity(text.as_ref().len());
+    for &byte in text.as_ref() {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte),
-            _ => out.extend_from_slice(&[
-                b'%',
-                HEX[usize::from(byte >> 4)],
-                HEX[usize::from(byte & 15)],
-            ]),
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
+                out.push(byte.into())
+            }
+            _ => out.extend(['%', digit(byte >> 4), digit(byte & 15)]),
         }
     }
     out
@@ -236,13 +236,13 @@ pub fn canonical_path(path: &str) -> Cow<'static, str> {
         match segment {
             "" | "." => {}
             ".." => _ = segments.pop(),
-            _ => segments.push(percent_encode(segment.as_bytes())),
+            _ => segments.push(percent_encode(segment)),
         }
     }
     if path.ends_with('/') {
-        segments.push(Vec::new());
+        segments.push(String::new());
     }
-    format!("/{}", String::from_utf8_lossy(&segments.join(&b'/'))).into()
+    format!("/{}", segments.join("/")).into()
 }
 
 /// Decodes a URL-encoded name or value, including `+` for a space. An invalid escape sequence is kept unchanged.

@@ -7,7 +7,7 @@ mod signing_key;
 
 pub use canonical::{
     CanonicalRequest, InvalidSignedHeaders, SIGNATURE_PARAMETER, SignedHeaders, canonical_path,
-    url_decode,
+    percent_encode, url_decode,
 };
 use ring::digest;
 pub use signing_key::{SigningKey, SigningKeyCache, derive_signing_key};

@@ -13,6 +13,7 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request as HttpRequest, StatusCode, Uri};
 use keyrum_runtime::World;
+use keyrum_sigv4::percent_encode;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Region, escape_for_terminal};
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ use crate::types::{
 };
 use crate::wire::{
     ALGORITHM, INTEGRITY_ALGORITHM, METADATA_MAX, RequestMetadata, SecretText, XksRequest,
-    XksResponse, encode_path_segment, integrity_value, to_json,
+    XksResponse, integrity_value, to_json,
 };
 
 /// The size of the secrets in a request that has none.
@@ -146,7 +147,7 @@ impl Client {
         key: &str,
         call: &CallContext<'_>,
     ) -> Result<KeyMetadata, CallError> {
-        let path = format!("/keys/{}/metadata", encode_path_segment(key));
+        let path = format!("/keys/{}/metadata", percent_encode(key));
         let body = self
             .send(
                 &path,
@@ -177,7 +178,7 @@ impl Client {
             )),
             ..XksRequest::default()
         };
-        let path = format!("/keys/{}/encrypt", encode_path_segment(key));
+        let path = format!("/keys/{}/encrypt", percent_encode(key));
         let bytes = plaintext.len() + additional_data.len();
         let body = self
             .send(&path, request, bytes, Retry::Allowed, call)
@@ -202,7 +203,7 @@ impl Client {
             encryption_algorithm: Some(SecretText::borrowed(ALGORITHM)),
             ..XksRequest::default()
         };
-        let path = format!("/keys/{}/decrypt", encode_path_segment(key));
+        let path = format!("/keys/{}/decrypt", percent_encode(key));
         let bytes = encrypted.ciphertext.len() + additional_data.len();
         let body = self
             .send(&path, request, bytes, Retry::Allowed, call)
@@ -309,14 +310,14 @@ impl Client {
 
     /// Creates a non-extractable 256-bit AES key in an HSM. `key` is its name, which is the KMS key's ARN.
     pub async fn create_key(&self, key: &str, call: &CallContext<'_>) -> Result<(), CallError> {
-        let path = format!("/keys/{}/create", encode_path_segment(key));
+        let path = format!("/keys/{}/create", percent_encode(key));
         let pending = self.send(&path, XksRequest::default(), NO_SECRETS, Retry::Never, call);
         pending.await.map(drop)
     }
 
     /// Destroys a key in an HSM.
     pub async fn destroy_key(&self, key: &str, call: &CallContext<'_>) -> Result<(), CallError> {
-        let path = format!("/keys/{}/destroy", encode_path_segment(key));
+        let path = format!("/keys/{}/destroy", percent_encode(key));
         let pending = self.send(&path, XksRequest::default(), NO_SECRETS, Retry::Never, call);
         pending.await.map(drop)
     }

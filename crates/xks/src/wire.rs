@@ -208,20 +208,6 @@ pub(crate) fn integrity_value(additional_data: &[u8], encrypted: &ExternalCipher
     hash.as_ref().try_into().expect("SHA-256 gives 32 bytes")
 }
 
-/// Percent-encodes a key's name for use as a path segment. The name of an HSM's key is an ARN, which contains slashes.
-pub(crate) fn encode_path_segment(key: &str) -> String {
-    let mut out = String::with_capacity(key.len());
-    for byte in key.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                out.push(byte.into());
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_consensus::HistoryFilter;
 use keyrum_endpoint::api_faults::operation_named;
+use keyrum_server::sts::percent_encode;
 use keyrum_state::Command;
 use keyrum_store::IndexRange;
 use keyrum_types::{AccountId, AliasName, KeyId, LogIndex, Region};
@@ -151,15 +152,7 @@ impl HistoryQuery {
             ("cursor", self.cursor.clone().map(String::from)),
         ] {
             let Some(value) = value else { continue };
-            let _ = write!(url, "&{name}=");
-            // Percent-encode the value.
-            for byte in value.bytes() {
-                let _ = if byte.is_ascii_alphanumeric() || byte == b'-' {
-                    write!(url, "{}", char::from(byte))
-                } else {
-                    write!(url, "%{byte:02X}")
-                };
-            }
+            let _ = write!(url, "&{name}={}", percent_encode(value));
         }
         url
     }

@@ -9,6 +9,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
+pub use keyrum_sigv4::percent_encode;
 use keyrum_types::UnixMillis;
 
 use crate::http::{RequestUid, build_response, mark_outcome};
@@ -47,18 +48,6 @@ pub(crate) fn form(parts: &Parts, body: &[u8]) -> Form {
         body
     };
     form_pairs(&String::from_utf8_lossy(form)).collect()
-}
-
-/// Percent-encodes a text according to RFC 3986.
-pub fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    text.bytes().map(encode).collect()
 }
 
 /// Returns the values of the parameters `LIST.member.N`, followed by `suffix`, ordered by N.

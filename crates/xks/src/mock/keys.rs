@@ -2,7 +2,7 @@
 
 use std::io;
 
-use keyrum_sigv4::url_decode;
+use keyrum_sigv4::{percent_encode, url_decode};
 use keyrum_types::Entropy;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::storage::MockStorage;
 use crate::error::ProxyError;
 use crate::serve::{Rejection, encode_aad};
 use crate::types::{ExternalCiphertext, KeyMetadata};
-use crate::wire::{SecretText, encode_path_segment, to_json};
+use crate::wire::{SecretText, to_json};
 
 /// An operation that a key may be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ const VERSION_PREFIX: &str = "key_version=";
 const VERSION_JSON_BYTES: usize = 64;
 
 fn key_path(key: &str) -> String {
-    format!("keys/{}", encode_path_segment(key))
+    format!("keys/{}", percent_encode(key))
 }
 
 fn key_file_error(error: impl std::fmt::Display) -> Rejection {
