@@ -60,8 +60,38 @@ pub(crate) enum MembershipChange {
     Remove { node: NodeId },
 }
 
-/// The response to a membership change. `None` means that the change should be retried, for example on another leader.
-pub(crate) type MembershipResponse = Option<Result<(), MembershipError>>;
+/// The result of one attempt at a membership change.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(from = "WireResponse", into = "WireResponse")]
+pub(crate) enum MembershipResponse {
+    Done,
+    Failed(MembershipError),
+    /// The change should be retried, for example on another leader.
+    Retry,
+}
+
+/// The released form of a [`MembershipResponse`] in an RPC.
+type WireResponse = Option<Result<(), MembershipError>>;
+
+impl From<WireResponse> for MembershipResponse {
+    fn from(response: WireResponse) -> Self {
+        match response {
+            Some(Ok(())) => Self::Done,
+            Some(Err(error)) => Self::Failed(error),
+            None => Self::Retry,
+        }
+    }
+}
+
+impl From<MembershipResponse> for WireResponse {
+    fn from(response: MembershipResponse) -> Self {
+        match response {
+            MembershipResponse::Done => Some(Ok(())),
+            MembershipResponse::Failed(error) => Some(Err(error)),
+            MembershipResponse::Retry => None,
+        }
+    }
+}
 
 impl Group {
     /// Adds a learner, which receives the log but does not vote.
@@ -96,10 +126,14 @@ impl Group {
             }
             let leader = *leaders.borrow_and_update();
             let attempt = async {
-                let leader = leader?;
+                let Some(leader) = leader else {
+                    return MembershipResponse::Retry;
+                };
                 if leader == self.inner.config.node {
                     let local = self.change_membership_as_leader(change.clone());
-                    return tokio::time::timeout_at(deadline, local).await.ok()?;
+                    return tokio::time::timeout_at(deadline, local)
+                        .await
+                        .unwrap_or(MembershipResponse::Retry);
                 }
                 let peer = self.inner.directory.request_client(leader);
                 let call = peer.call(
@@ -107,12 +141,13 @@ impl Group {
                     &change,
                     deadline - Instant::now(),
                 );
-                call.await.ok()?
+                call.await.unwrap_or(MembershipResponse::Retry)
             };
-            match until_new_leader::<MembershipResponse>(&mut leaders, attempt).await {
-                Some(Some(result)) => return result,
+            match until_new_leader(&mut leaders, attempt).await {
+                Some(MembershipResponse::Done) => return Ok(()),
+                Some(MembershipResponse::Failed(error)) => return Err(error),
                 // The attempt had no result, so retry after a pause.
-                Some(None) => {}
+                Some(MembershipResponse::Retry) => {}
                 // A new leader was elected, so retry at once.
                 None => continue,
             }
@@ -121,7 +156,7 @@ impl Group {
         Err(MembershipError::NoQuorum)
     }
 
-    /// Executes a change if this node is the leader. Returns `None` if the caller should retry.
+    /// Executes a change if this node is the leader.
     pub(crate) async fn change_membership_as_leader(
         &self,
         change: MembershipChange,
@@ -129,12 +164,12 @@ impl Group {
         let raft = &self.inner.raft;
         // A removed leader keeps leading until its removal is committed, but leaves further changes to the next leader.
         if !self.inner.voters().contains(&self.node()) {
-            return None;
+            return MembershipResponse::Retry;
         }
         let outcome = match change {
             MembershipChange::AddLearner { node, addr } => {
                 if self.inner.voters().contains(&node) {
-                    return Some(Ok(()));
+                    return MembershipResponse::Done;
                 }
                 // Do not use openraft's blocking mode. It treats a node that is only slightly behind as caught up, even
                 // if that node was never reached.
@@ -143,7 +178,7 @@ impl Group {
             }
             MembershipChange::Promote { node } => {
                 match self.inner.wait_for_catch_up(node).await {
-                    Some(Ok(())) => {}
+                    MembershipResponse::Done => {}
                     failure => return failure,
                 }
                 let change = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
@@ -153,7 +188,7 @@ impl Group {
                 let voters = self.inner.voter_sets();
                 if voters.without(node).is_none() {
                     let reason = format!("node {node} is the last voter of its Region");
-                    return Some(Err(MembershipError::Refused { reason }));
+                    return MembershipResponse::Failed(MembershipError::Refused { reason });
                 }
                 let nodes = BTreeSet::from([node]);
                 let change = if voters.all().contains(&node) {
@@ -165,20 +200,20 @@ impl Group {
             }
         };
         match outcome {
-            Ok(_) => Some(Ok(())),
+            Ok(_) => MembershipResponse::Done,
             // An earlier change, or this leader's first entry, must commit first.
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_)
                 | ChangeMembershipError::UncommittedLeaderLog(_),
-            ))) => None,
+            ))) => MembershipResponse::Retry,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-                Some(Err(MembershipError::Refused {
+                MembershipResponse::Failed(MembershipError::Refused {
                     reason: error.to_string(),
-                }))
+                })
             }
             Err(error) => {
                 tracing::debug!(%error, "a membership change was not accepted");
-                None
+                MembershipResponse::Retry
             }
         }
     }
@@ -213,16 +248,20 @@ pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiv
 }
 
 impl Inner {
-    /// Waits until a learner has every entry that is now in the leader's log. Returns `None` if this node is not the
+    /// Waits until a learner has every entry that is now in the leader's log. Returns `Retry` if this node is not the
     /// leader.
     async fn wait_for_catch_up(&self, node: NodeId) -> MembershipResponse {
         // The metrics may not show a node that was added a moment ago.
         let membership_id =
             |state: &RaftState<TypeConfig>| *state.membership_state.effective().log_id();
-        let current = self.raft.with_raft_state(membership_id).await.ok()?;
+        let Ok(current) = self.raft.with_raft_state(membership_id).await else {
+            return MembershipResponse::Retry;
+        };
         let mut metrics = self.raft.metrics();
         while *metrics.borrow_watched().membership_config.log_id() < current {
-            metrics.changed().await.ok()?;
+            if metrics.changed().await.is_err() {
+                return MembershipResponse::Retry;
+            }
         }
         let target = metrics.borrow_watched().last_log_index;
         loop {
@@ -230,18 +269,23 @@ impl Inner {
                 let metrics = metrics.borrow_watched();
                 let membership = metrics.membership_config.membership();
                 if membership.voter_ids().any(|voter| voter == node) {
-                    return Some(Ok(()));
+                    return MembershipResponse::Done;
                 }
                 if membership.get_node(&node).is_none() {
                     let reason = format!("node {node} is not a member of the Region");
-                    return Some(Err(MembershipError::Refused { reason }));
+                    return MembershipResponse::Failed(MembershipError::Refused { reason });
                 }
-                let matched = metrics.replication.as_ref()?.get(&node).copied().flatten();
+                let Some(replication) = &metrics.replication else {
+                    return MembershipResponse::Retry;
+                };
+                let matched = replication.get(&node).copied().flatten();
                 if matched.map(|id| id.index) >= target {
-                    return Some(Ok(()));
+                    return MembershipResponse::Done;
                 }
             }
-            metrics.changed().await.ok()?;
+            if metrics.changed().await.is_err() {
+                return MembershipResponse::Retry;
+            }
         }
     }
 }
