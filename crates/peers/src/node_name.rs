@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use keyrum_types::{NodeId, Region};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Identifies a node in any Region of the cluster. Its text form is `REGION/ID`.
+/// Identifies a node in any Region of the cluster. Its text and serialized form is `REGION/ID`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeName {
     /// The node's Region.
@@ -35,6 +36,20 @@ impl FromStr for NodeName {
             Ok(id) if id >= 1 => Ok(Self { region, id }),
             _ => Err(InvalidNodeName),
         }
+    }
+}
+
+impl Serialize for NodeName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(de::Error::custom)
     }
 }
 
