@@ -9,8 +9,8 @@
 //! Scheduled deletions, automatic rotations and messages from other Regions have no client request. Only the node that
 //! proposed such an entry writes its records, so each action is recorded exactly once.
 //!
-//! A *family* is a multi-Region primary key with its replicas, and its *roster* lists those keys by Region. The primary
-//! sends their shared properties to the replicas in a *family record*, which is unrelated to an audit record.
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. The primary sends the shared properties
+//! to the replicas in a *family record*, which is unrelated to an audit record.
 
 use keyrum_authz::{default_policy, format_policy, normalize_policy};
 use keyrum_consensus::{HistoryEntry, HistoryOrigin};

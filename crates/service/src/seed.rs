@@ -5,7 +5,7 @@
 //! seeds in every Region, and starts only if no Region would reject one. Seeding is idempotent, so the next run
 //! finishes an interrupted one.
 //!
-//! A *family* is a multi-Region primary key with its replicas, and its *roster* lists their Regions.
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key.
 
 use std::collections::BTreeMap;
 use std::iter;

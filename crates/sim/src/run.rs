@@ -6,7 +6,7 @@
 //! A run has three phases: clients send requests while faults are injected; all faults are cleared and the cluster must
 //! *heal*, which means recover fully; the clients do their final reads. A *finding* reports a violated check. The
 //! `Experiment` is the recorded history that the checkers and the HTML report read, and the `Verdict` is the run's
-//! result. A *family* is a multi-Region key with its replicas.
+//! result. [`Family`](keyrum_state::Family) defines the terms for a multi-Region key.
 
 mod clocks;
 mod disaster;

@@ -15,12 +15,12 @@ use crate::data::DataError;
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the names of some fields describe them")]
 pub enum NodeError {
     /// The node's data is missing, and the node may have voted.
     #[error("the data of node {node} in {} is missing. The node may have voted, so it must not rejoin with an empty \
          log. Run `keyrum cluster remove {node}`, then add a node with another id using `keyrum cluster add`", store.display())]
     DataMissing {
-        /// The node.
         node: NodeName,
         /// The directory in which the node's store should be.
         store: PathBuf,
@@ -33,7 +33,6 @@ pub enum NodeError {
          another id using `keyrum cluster add`. To roll back all nodes of {} to the backup instead, remove {} and the \
          corresponding file of every other node", store.display(), node.region, file.display())]
     DataOutdated {
-        /// The node.
         node: NodeName,
         /// The directory of the node's store.
         store: PathBuf,
@@ -47,7 +46,6 @@ pub enum NodeError {
          dev`). Then run `keyrum cluster remove {node}` and add a node with another id using `keyrum cluster add`. \
          After that, `keyrum dev` can use the directory again", store.display(), dir.display())]
     DataMissingInDev {
-        /// The node.
         node: NodeName,
         /// The directory in which the node's store should be.
         store: PathBuf,
@@ -60,7 +58,6 @@ pub enum NodeError {
          start the cluster in the new directory). Otherwise the keys of {region} are lost; to start with an empty \
          cluster, pass another directory with --data", if missing == nodes { format!("all {nodes}") } else { format!("{missing} of the {nodes}") }, dir.display())]
     QuorumDataMissing {
-        /// The Region.
         region: Region,
         /// The number of nodes whose data is missing.
         missing: usize,
@@ -75,7 +72,6 @@ pub enum NodeError {
          the topology file"
     )]
     Listen {
-        /// The node.
         node: NodeName,
         /// The address and port of the listener.
         at: SocketAddr,
@@ -89,7 +85,6 @@ pub enum NodeError {
          an address that is not local (NAT), set `bind` to the local address"
     )]
     AddressNotLocal {
-        /// The node.
         node: NodeName,
         /// The configured address.
         ip: IpAddr,
@@ -105,7 +100,6 @@ pub enum NodeError {
     /// The node cannot write a file that records that it has started.
     #[error("{}: {cause}; the node uses this file to record that it has data, so make the file writable", file.display())]
     StartNotRecorded {
-        /// The file.
         file: PathBuf,
         /// The operating system's error.
         cause: std::io::Error,

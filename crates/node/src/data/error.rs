@@ -11,6 +11,7 @@ use crate::ports::NoFreePort;
 
 /// An error in an operation on a data directory.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the names of some fields describe them")]
 pub enum DataError {
     /// Another process holds the directory's lock.
     #[error("the data directory {} is in use by another keyrum process{}: stop that process, or pass another directory \
@@ -37,7 +38,6 @@ pub enum DataError {
          changed, and the nodes' data does not depend on this file. Restore its newest copy (`keyrum cluster backup` \
          saves one as cluster.original.json). A running cluster rewrites the file automatically", file.display())]
     Unreadable {
-        /// The file.
         file: PathBuf,
         /// A description of the problem.
         what: String,
@@ -57,7 +57,6 @@ pub enum DataError {
          if it has one), and check whether domain.key in the same directory was also swapped. Running nodes then \
          rewrite the correct files, or you can restore both from a backup with `keyrum domain-key restore`", file.display(), of.as_ref().map_or_else(String::new, |of| format!(", but that of {of}")))]
     OtherRegionKey {
-        /// The file.
         file: PathBuf,
         /// The Region in whose directory the file is.
         region: Region,
@@ -70,7 +69,6 @@ pub enum DataError {
          start either. Start all Regions from an earlier copy"
     )]
     QuorumDataMissing {
-        /// The Region.
         region: Region,
         /// The number of nodes whose data is missing.
         missing: usize,
@@ -103,10 +101,7 @@ pub enum DataError {
     },
     /// A node that runs under `keyrum node` is writing to the data that would be copied.
     #[error("nothing was copied: {node} is running under `keyrum node`; stop all such nodes first")]
-    NodeRunning {
-        /// The node.
-        node: NodeName,
-    },
+    NodeRunning { node: NodeName },
     /// The directory contains no cluster.
     #[error("the data directory {} contains no cluster: create one with `keyrum cluster up`", dir.display())]
     Empty {
@@ -157,10 +152,7 @@ pub enum DataError {
     #[error(
         "nothing was changed: the Region {region} was removed from this cluster, and its name cannot be used again"
     )]
-    RegionRemoved {
-        /// The Region.
-        region: Region,
-    },
+    RegionRemoved { region: Region },
     /// A backup cannot be read, or cannot be restored as requested.
     #[error("nothing was changed: the backup {} cannot be used, because {problem}", path.display())]
     Backup {
@@ -211,7 +203,6 @@ pub enum DataError {
     #[error("nothing was changed: {} contains data of Region {region}, which cluster.json does not list: restore the \
          cluster.json that lists the Region, or move that directory away", dir.display())]
     UnlistedRegionData {
-        /// The Region.
         region: Region,
         /// The Region's directory.
         dir: PathBuf,
@@ -222,7 +213,6 @@ pub enum DataError {
          in the topology file (0 picks a free port)"
     )]
     PortInUse {
-        /// The port.
         port: u16,
         /// The node that should listen on the port.
         node: NodeName,
@@ -233,7 +223,6 @@ pub enum DataError {
          with --ports API,PEER,ADMIN"
     )]
     DuplicatePort {
-        /// The port.
         port: u16,
         /// The node for which the port was requested.
         node: NodeName,

@@ -1,8 +1,7 @@
 //! Describes what the removal of Regions will lose or change, before the operator confirms it.
 //!
-//! A *family* is a multi-Region primary key with its replicas, each of which is a *member*. Its *roster* lists the
-//! members by Region, and its *stamp* is a version number. A *view* is one Region's report of its own state, or of one
-//! key.
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. A *view* is one Region's report of its
+//! own state, or of one key.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

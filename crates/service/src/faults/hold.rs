@@ -3,8 +3,7 @@
 //! This module implements the `hold_transient` setting, which gives these states a minimum duration. The `hold` fault,
 //! which prolongs them until it is cleared, is in [`fault`].
 //!
-//! A *family* is a multi-Region primary key with its replicas. The primary's Region sends the other Regions the
-//! family's *record*: the shared properties and the *roster*, which lists the member keys.
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key.
 //!
 //! A message from another Region ends each transient state, so the receiving node delays that message. It tries each
 //! delivery on a copy of its state, and commits only the messages before the first one that would end such a state too

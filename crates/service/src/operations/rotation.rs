@@ -1,7 +1,7 @@
 //! Implements the operations that configure, trigger and report the rotation of key material.
 //!
-//! The `clock` module runs the automatic rotations when they are due. A *family* is a multi-Region primary key with its
-//! replicas.
+//! The `clock` module runs the automatic rotations when they are due. [`Family`](keyrum_state::Family) defines the
+//! terms for a multi-Region key.
 //!
 //! A rotation takes effect immediately. So that tests can observe one in progress, a completed rotation is still
 //! reported as in progress in two cases:

@@ -1,6 +1,6 @@
 //! Checks multi-Region keys across all Regions, and detects the operations between Regions that can trigger a fault.
 //!
-//! A *family* is a multi-Region primary key together with its replica keys. The simulator checks families in three
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. The simulator checks families in three
 //! ways:
 //!
 //! 1. While faults are active, it checks a consistent cut: the latest state that any node of each Region has applied at

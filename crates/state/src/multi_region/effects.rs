@@ -1,8 +1,6 @@
 //! Applies the events of multi-Region keys to the state.
 //!
-//! A *family* is a primary key together with its replicas, and each of these keys is a *member*. A *record* is a
-//! message with the members' shared properties. A member's *incarnation* distinguishes it from an earlier, deleted
-//! member in the same Region.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 
 use std::sync::Arc;
 

@@ -1,9 +1,7 @@
 //! Coordinates the imported key material of a multi-Region key. The bytes of imported material never cross Regions, so
 //! a caller must import each version into every member.
 //!
-//! A *family* is a primary key with its replicas, and each of these keys is a *member*. The primary sends their shared
-//! properties as a *record*, which has a version number (its *stamp*) and a list of the members (the *roster*). A
-//! member's *incarnation* distinguishes it from an earlier, deleted member in the same Region.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 //!
 //! A version that was imported into the primary for the next rotation is *awaited*: every member knows its ID, and
 //! lacks its bytes until they are imported there. A replica sends the primary an `ImportReport` when it gains or loses

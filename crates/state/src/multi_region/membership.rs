@@ -1,9 +1,7 @@
 //! Creates a family for a primary key, and the message that reports a member's deletion. Both depend on the Region's
 //! feature level, so they cannot be in `records`.
 //!
-//! A *family* is a primary key together with its replicas. Each of these keys is a *member*, and the *roster* lists
-//! them. A *stamp* is the version number of the family's shared properties. A member's *incarnation* is the stamp at
-//! which it joined, which distinguishes it from an earlier, deleted member in the same Region.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 
 use std::sync::Arc;
 

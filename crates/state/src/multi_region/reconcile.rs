@@ -1,10 +1,7 @@
 //! Performs the steps that reconcile a family after a log loss or the removal of a Region. [`crate::recovery`] decides
 //! which steps are needed.
 //!
-//! A *family* is a primary key together with its replicas, and each of these keys is a *member*. Their shared
-//! properties form a *record*, which includes the list of members (the *roster*). The record's version number is its
-//! *stamp*, whose *epoch* increases with each new primary. A member's *incarnation* distinguishes it from an earlier,
-//! deleted member in the same Region.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 //!
 //! First, every member *yields* at a new epoch: it gives up any primary role, and sends its record and all of its
 //! material to the future primary as a *contribution*. That member becomes the primary (it *leads*) only once all

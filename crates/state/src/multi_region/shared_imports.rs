@@ -1,5 +1,5 @@
-//! Attaches the details of imported material to the family records that are sent to other Regions. A *family* is a
-//! multi-Region primary key with its replicas, and its *record* holds their shared properties.
+//! Attaches the details of imported material to the family records that are sent to other Regions.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 //!
 //! The details are the material descriptions and the *awaited* version, which every Region must import before the next
 //! rotation. They are attached when a message is queued, using a separate message variant. They are not part of the

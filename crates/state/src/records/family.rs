@@ -102,7 +102,9 @@ pub struct ReplicaSettings {
 /// One Region's copy of a multi-Region key's *family*: the primary key and its replicas, which are its *members*.
 ///
 /// The members' shared properties form the *record*, which only the primary's Region writes. Each change increases the
-/// record's *stamp*. Its *roster* lists each member with the key material that the member has *confirmed* storing.
+/// record's *stamp*, whose *epoch* increases with each new primary. The record's *roster* lists each member with the
+/// key material that the member has *confirmed* storing. A member's *incarnation* is the stamp at which it joined,
+/// which distinguishes it from an earlier, deleted member in the same Region.
 ///
 /// For example, ReplicateKey in us-east-1 adds eu-west-1 to the roster, with no confirmed material, and sends the
 /// record together with the material. eu-west-1 creates the replica and sends a confirmation. us-east-1 enters that
@@ -261,6 +263,7 @@ pub struct SharedImports {
 ///
 /// Released variants must never change. If a message needs more fields, add a variant at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the names of some fields describe them")]
 pub enum Message {
     /// From the primary to a replica: the current family record.
     Record {
@@ -272,7 +275,6 @@ pub enum Message {
     },
     /// From a replica to the primary: the replica has stored these material versions.
     Confirmation {
-        /// The key.
         key: KeyRef,
         /// The incarnation of the sending member.
         incarnation: Stamp,
@@ -281,7 +283,6 @@ pub enum Message {
     },
     /// From a replica to the primary: the replica was deleted. Sent only below feature level 6; see [`Message::Ended`].
     Tombstone {
-        /// The key.
         key: KeyRef,
         /// The incarnation of the sending member.
         incarnation: Stamp,
@@ -298,7 +299,6 @@ pub enum Message {
     },
     /// From a replica to the primary: the response to a `MoveRequest`.
     MoveResponse {
-        /// The key.
         key: KeyRef,
         /// The stamp of the request's record.
         at: Stamp,
@@ -316,7 +316,6 @@ pub enum Message {
     },
     /// From a replica to the primary: whether the replica has the awaited version of imported material.
     ImportReport {
-        /// The key.
         key: KeyRef,
         /// The incarnation of the sending member.
         incarnation: Stamp,
@@ -334,7 +333,6 @@ pub enum Message {
     /// From a replica to the primary: the replica was deleted. Replaces `Tombstone` from
     /// [`Feature::DatedTombstones`] on.
     Ended {
-        /// The key.
         key: KeyRef,
         /// The incarnation of the sending member.
         incarnation: Stamp,

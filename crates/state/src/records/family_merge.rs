@@ -1,7 +1,7 @@
 //! Merges two records of a family whose histories may have diverged.
 //!
-//! A *family* is a multi-Region primary key with its replicas, and its *record* holds their shared properties.
-//! Histories diverge when a Region loses part of its log and then rotates the key again.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key. Histories diverge when a Region loses part of
+//! its log and then rotates the key again.
 
 use keyrum_types::{MaterialId, RotationKind};
 

@@ -1,9 +1,6 @@
 //! Decides from the Regions' views of a key whether its family needs repair, and what the next steps are.
 //!
-//! A *family* is a multi-Region primary key with its replicas, and each of these keys is a *member*. Each member has a
-//! copy of the family's *record*, which includes the list of members (the *roster*). The record's version number is its
-//! *stamp*, whose *epoch* increases with each new primary. A member's *incarnation* distinguishes it from an earlier,
-//! deleted member in the same Region.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 //!
 //! The repair, called a *reconciliation*, has two phases. First every member *yields* at a new epoch: it gives up its
 //! role, and sends its material to the future primary. Once that member has all material, it *leads*: it becomes the

@@ -1,8 +1,7 @@
 //! The views that an operator's recovery command reads from each Region. A view contains no secrets.
 //!
-//! A *family* is a multi-Region primary key with its replicas. Each of these keys is a *member*, and the family's
-//! *roster* lists them. *Identities* are accounts, users, roles and session keys. Only their *home* Region changes
-//! them, and it numbers each change with a *revision*.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key. *Identities* are accounts, users, roles and
+//! session keys. Only their *home* Region changes them, and it numbers each change with a *revision*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

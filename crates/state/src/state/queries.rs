@@ -1,8 +1,7 @@
 //! Read-only queries on the state.
 //!
-//! The state is a set of entries called *rows*, and its *registers* row holds the Region-wide values. A *family* is a
-//! multi-Region primary key with its replicas. Each of these keys is a *member*, and the family's *roster* lists them.
-//! A member's *incarnation* distinguishes it from an earlier, deleted member in the same Region.
+//! The state is a set of entries called *rows*, and its *registers* row holds the Region-wide values.
+//! [`Family`](crate::Family) defines the terms for a multi-Region key.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -38,6 +38,7 @@ pub struct BundleHeader {
 
 /// An error in creating or unpacking a bundle. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the names of some fields describe them")]
 pub enum BundleError {
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -53,10 +54,7 @@ pub enum BundleError {
         "nothing was bundled: node {node} has data on this host, and a node must run on only one host. To move it, add \
          a node with another id on the new host and remove this node"
     )]
-    NodeHasData {
-        /// The node.
-        node: NodeName,
-    },
+    NodeHasData { node: NodeName },
     /// The bundle cannot be read.
     #[error("{}: {what}. Nothing was changed; copy the file again, or create a new bundle with `keyrum cluster bundle`", file.display())]
     Corrupt {
@@ -92,7 +90,6 @@ pub enum BundleError {
         file: PathBuf,
         /// The data directory.
         dir: PathBuf,
-        /// The node.
         node: String,
     },
     /// The code does not decrypt the bundle.

@@ -4,10 +4,8 @@
 //! its number. To let a reader pair the two, both sides compute a *tag*. The sender derives it from the content, and
 //! the receiver from the events that the message caused.
 //!
-//! A *family* is a primary key together with its replicas, and its *record* holds their shared properties. A record's
-//! *stamp* consists of an epoch, which increases when the primary moves to another Region, and a version, which
-//! increases with every change. To *move* the primary, its Region sends a move request, and the other Region sends an
-//! *answer*.
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. To *move* the primary, its Region sends a
+//! move request, and the other Region sends an *answer*.
 
 use keyrum_consensus::HistoryEntry;
 use keyrum_state::{Event, FamilyChange, Message, Stamp, State};
