@@ -6,17 +6,11 @@ use std::process::{Child, Output, Stdio};
 use keyrum_tests::certificates::terms;
 use keyrum_tests::sdk::{self, FIRST_REGION};
 use keyrum_tests::steady_load::SteadyLoad;
-use keyrum_tests::{Cluster, ClusterSpec, wait};
+use keyrum_tests::{Cluster, ClusterSpec, combined_output, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::cluster::peers::{TestPeer, send_handshake};
-
-/// Returns a command's standard output followed by its standard error.
-fn combined_output(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    text(&output.stdout) + &text(&output.stderr)
-}
 
 /// Asserts that a command failed and that its output contains all of `parts`.
 #[track_caller]

@@ -2,19 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Output;
 
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 use keyrum_tests::steady_load::SteadyLoad;
-use keyrum_tests::{Cluster, ClusterSpec, wait};
-
-/// Returns a command's standard output followed by its standard error.
-fn combined_output(output: &Output) -> String {
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    text(&output.stdout) + &text(&output.stderr)
-}
+use keyrum_tests::{Cluster, ClusterSpec, combined_output, wait};
 
 #[track_caller]
 fn assert_contains(text: &str, parts: &[&str]) {

@@ -5,13 +5,13 @@ use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
-use keyrum_tests::{Cluster, ClusterSpec, Dev, keyrum, wait};
+use keyrum_tests::{Cluster, ClusterSpec, Dev, combined_output, keyrum, wait};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 const PASSPHRASE: &str = "correct horse battery";
@@ -21,12 +21,6 @@ fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in: {text}");
     }
-}
-
-/// Returns a command's standard output followed by its standard error.
-fn combined_output(output: &Output) -> String {
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    text(&output.stdout) + &text(&output.stderr)
 }
 
 /// Runs `keyrum domain-key <args>` on a cluster's data directory. Returns the command's output, as `Err` if the command

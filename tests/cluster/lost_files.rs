@@ -2,18 +2,11 @@
 //! (`cluster.json`), `run.json` and the certificates. Key files are covered in `lost_keys`.
 
 use std::fs;
-use std::process::Output;
 
 use keyrum_tests::sdk::{self, FIRST_REGION};
-use keyrum_tests::{Cluster, ClusterSpec, Dev, wait};
+use keyrum_tests::{Cluster, ClusterSpec, Dev, combined_output, wait};
 use rustix::process::Signal;
 use serde_json::json;
-
-/// Returns a command's standard output followed by its standard error.
-fn combined_output(output: &Output) -> String {
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    text(&output.stdout) + &text(&output.stderr)
-}
 
 /// Catches a cluster that silently fails to elect a leader because its cluster record is older than its nodes' data,
 /// and recovery advice that does not work.

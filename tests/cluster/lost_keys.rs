@@ -10,14 +10,8 @@ use std::process::Output;
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
-use keyrum_tests::{Cluster, ClusterSpec, wait};
+use keyrum_tests::{Cluster, ClusterSpec, combined_output, wait};
 use rustix::process::Signal;
-
-/// Returns a command's standard output followed by its standard error.
-fn combined_output(output: &Output) -> String {
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    text(&output.stdout) + &text(&output.stderr)
-}
 
 // Values for the `succeeds` parameter of `assert_output`.
 const SUCCEEDS: bool = true;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::thread;
 
-use keyrum_tests::keyrum;
+use keyrum_tests::{combined_output, keyrum};
 
 const SCENARIO: &str = "cluster-config/experiments/silent-region.toml";
 
@@ -23,11 +23,6 @@ fn run_example(program: &[&str], repaired: bool) -> Output {
     command.args(["lab", "run", SCENARIO, "--"]);
     command.args(program).args(repaired.then_some("--repaired"));
     command.output().unwrap()
-}
-
-fn combined_output(output: &Output) -> String {
-    let both = [&output.stdout[..], &output.stderr].concat();
-    String::from_utf8_lossy(&both).into_owned()
 }
 
 /// Asserts that each example fails and that its repaired version passes. `program` returns an example's command line.

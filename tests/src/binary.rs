@@ -1,7 +1,7 @@
 //! Locates the binaries under test, and builds each on first use.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::OnceLock;
 
 /// Returns the path of the `keyrum` binary. This is `KEYRUM_BIN` if it is set. Otherwise the first call builds the
@@ -57,4 +57,9 @@ fn build(package: &str) -> PathBuf {
         .expect("cargo can be started");
     assert!(status.success(), "cannot build {package}");
     profile_dir.to_owned()
+}
+
+/// Returns a command's standard output, followed by its standard error.
+pub fn combined_output(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }

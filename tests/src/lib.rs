@@ -23,7 +23,7 @@ pub mod steady_load;
 pub mod wait;
 pub mod writers;
 
-pub use binary::{keyrum, powerloss_library};
+pub use binary::{combined_output, keyrum, powerloss_library};
 pub use browser::Browser;
 pub use cluster::{Cluster, ClusterSpec, NodeReport};
 pub use dev::{Dev, shared_dev};
