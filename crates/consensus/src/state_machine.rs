@@ -159,6 +159,7 @@ fn may_queue_message(event: &Event) -> bool {
             | Event::ChannelResumed { .. }
             | Event::IdentitiesMoved { .. }
             | Event::IdentityMerged { .. }
+            | Event::StagedIdentitiesMerged { .. }
     )
 }
 

@@ -447,6 +447,11 @@ pub enum Event {
         /// The home Region.
         from: Region,
     },
+    /// All staged versions from another Region were merged into this Region's identities.
+    StagedIdentitiesMerged {
+        /// The other Region.
+        from: Region,
+    },
 }
 
 impl Event {
@@ -517,6 +522,7 @@ impl Event {
             | Self::IdentityStaged { .. }
             | Self::StagedIdentitiesDiscarded { .. }
             | Self::IdentitiesSwitched { .. }
+            | Self::StagedIdentitiesMerged { .. }
             | Self::MessagesDelivered { .. } => Vec::new(),
             Self::KeyUsesRecorded { uses } => uses.iter().map(|key_use| key_use.key).collect(),
         }

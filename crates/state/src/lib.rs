@@ -383,6 +383,7 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::IdentityStaged { .. }
         | Event::StagedIdentitiesDiscarded { .. }
         | Event::IdentitiesSwitched { .. } => identity::catch_up::evolve(state, event),
+        Event::StagedIdentitiesMerged { from } => identity::apply_staged_merge(state, from),
         Event::DomainKeyAnnounced { .. }
         | Event::DomainKeyConfirmed { .. }
         | Event::DomainKeyActivated { .. }

@@ -19,6 +19,7 @@ use crate::records::identity::IdentityReplicationState;
 use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Outcome, Refusal, State, identity, multi_region};
 
+pub use crate::identity::revisions_checksum;
 pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use log_loss::{REVISIONS_SKIPPED, log_loss_commands};
 pub use plan::{FamilyProblem, RepairPlan, RepairPlanner};
@@ -88,6 +89,14 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
             Vec::from_iter((!others.is_empty()).then_some(Event::LogLossRecorded { others }))
         }
         RecoveryStep::MergeIdentities { from, versions } => identity::merge(state, from, versions),
+        RecoveryStep::StageIdentities {
+            from,
+            versions,
+            is_first,
+        } => identity::stage_merge(from, versions, *is_first),
+        RecoveryStep::MergeStagedIdentities { from, checksum } => {
+            identity::merge_staged(state, from, *checksum)?
+        }
         RecoveryStep::CompleteJoin => {
             Vec::from_iter(state.is_new_region().then_some(Event::JoinCompleted))
         }
@@ -146,6 +155,10 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             identity::resend(state, others);
             if home == state.region() {
                 state.remove(RowName::NewRegion);
+                // An interrupted merge may have left staged versions.
+                for other in others {
+                    catch_up::end(state, other);
+                }
             }
             if state.log_loss().is_none() {
                 state.remove(RowName::IncompleteTombstones);

@@ -457,4 +457,12 @@ pub enum Refusal {
         /// The home Region.
         region: Region,
     },
+    /// The staged versions are not those that the merge expects.
+    #[error(
+        "another recovery command has interrupted the merge of the identities from {from}; run one command at a time"
+    )]
+    MergeInterrupted {
+        /// The Region whose identities were being merged.
+        from: Region,
+    },
 }

@@ -45,6 +45,15 @@ pub enum RecoveryRequest {
     MergeIdentities(Region, Vec<(u64, Message)>),
     /// Like `Pin`, but pins the state that results from the node's whole log. This does not need a quorum.
     PinLog,
+    /// Like `MergeIdentities`, but only stages the identities; see [`RecoveryStep::StageIdentities`].
+    StageIdentities {
+        /// The exporting Region.
+        from: Region,
+        /// Its response to `ExportIdentities`.
+        exported: Vec<(u64, Message)>,
+        /// Whether this is the first part of the merge.
+        is_first: bool,
+    },
 }
 
 /// A part of an encoded state.
@@ -108,8 +117,25 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Ad
             recovery_body(&exported.map_err(|error| unavailable(&error))?)
         }
         RecoveryRequest::MergeIdentities(from, exported) => {
-            let merged = service.replication().merge_identities(from, exported).await;
+            let step = |from, versions| RecoveryStep::MergeIdentities { from, versions };
+            let merged = service
+                .replication()
+                .merge_identities(from, exported, step)
+                .await;
             recovery_body(&merged.map_err(|error| unavailable(&error))?)
+        }
+        RecoveryRequest::StageIdentities {
+            from,
+            exported,
+            is_first,
+        } => {
+            let step = |from, versions| RecoveryStep::StageIdentities {
+                from,
+                versions,
+                is_first,
+            };
+            let staged = service.replication().merge_identities(from, exported, step);
+            recovery_body(&staged.await.map_err(|error| unavailable(&error))?)
         }
         RecoveryRequest::PinLog => recovery_body(
             &service

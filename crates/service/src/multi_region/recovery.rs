@@ -22,7 +22,8 @@ use std::sync::Arc;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    Command, Event, Feature, IdentityName, KeyRef, Message, RESEND_KEYS_MAX, Refusal, command,
+    Command, Event, Feature, IdentityName, IdentityUpdate, KeyRef, Message, RESEND_KEYS_MAX,
+    Refusal, command,
 };
 use keyrum_types::Region;
 
@@ -95,11 +96,13 @@ impl Replication {
             .await
     }
 
-    /// Merges the identities that the Region `from` has exported, and returns the names of those that were stored.
+    /// Commits the `step` that merges or stages the identities which the Region `from` has exported. Returns the names
+    /// of those that were stored.
     pub async fn merge_identities(
         self: &Arc<Self>,
         from: Region,
         exported: Vec<(u64, Message)>,
+        step: impl FnOnce(Region, Vec<IdentityUpdate>) -> RecoveryStep,
     ) -> Result<Vec<IdentityName>, String> {
         let (replication, sender) = (self.clone(), from.clone());
         let messages = self
@@ -114,12 +117,12 @@ impl Replication {
                 _ => None,
             });
         let versions = versions.collect();
-        let events = self
-            .recover(RecoveryStep::MergeIdentities { from, versions })
-            .await;
+        let events = self.recover(step(from, versions)).await;
         let events = events.map_err(|error| error.to_string())?;
         let names = events.into_iter().filter_map(|event| match event {
-            Event::IdentityMerged { update, .. } => Some(update.name.clone()),
+            Event::IdentityMerged { update, .. } | Event::IdentityStaged { update, .. } => {
+                Some(update.name.clone())
+            }
             _ => None,
         });
         Ok(names.collect())

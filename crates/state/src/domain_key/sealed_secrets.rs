@@ -198,7 +198,9 @@ impl WithSecrets for command::ChangeIdentities {
 
 impl WithSecrets for command::Recover {
     fn secrets(&self) -> Vec<&SealedMaterial> {
-        let RecoveryStep::MergeIdentities { versions, .. } = &self.step else {
+        let (RecoveryStep::MergeIdentities { versions, .. }
+        | RecoveryStep::StageIdentities { versions, .. }) = &self.step
+        else {
             return Vec::new();
         };
         let identities = versions.iter().flat_map(|update| &update.identity);
@@ -206,7 +208,9 @@ impl WithSecrets for command::Recover {
     }
 
     fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
-        let RecoveryStep::MergeIdentities { versions, .. } = &mut self.step else {
+        let (RecoveryStep::MergeIdentities { versions, .. }
+        | RecoveryStep::StageIdentities { versions, .. }) = &mut self.step
+        else {
             return Vec::new();
         };
         let identities = versions.iter_mut().flat_map(|update| &mut update.identity);

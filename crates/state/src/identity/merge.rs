@@ -5,6 +5,9 @@
 //! version with the highest revision includes every earlier change to its identity. Tombstones are never discarded, so
 //! that also holds for deletions. The rule does not look inside an identity, so a new field cannot break it.
 //!
+//! A part of another Region's versions is a state that never existed. A merge that takes several log entries is therefore
+//! staged like a catch-up, and its last entry adopts everything.
+//!
 //! Trade-off: until the Regions are reconciled, or the unreachable ones are removed, no access can be revoked either.
 //!
 //! Limit: if a Region's data directory is replaced with an older copy, the loss is recorded only when the next delivery
@@ -13,10 +16,12 @@
 use std::sync::Arc;
 
 use keyrum_types::Region;
+use twox_hash::XxHash3_128;
 
+use super::catch_up;
 use crate::legacy::identity_merge;
 use crate::records::identity::IdentityUpdate;
-use crate::{Event, Feature, State};
+use crate::{Event, Feature, Outcome, Refusal, State};
 
 /// The `through` of an [`Event::IdentityMerged`] that adopts a version unchanged.
 pub(super) const ADOPTED: u64 = 0;
@@ -47,6 +52,44 @@ pub(crate) fn merge(state: &State, from: &Region, versions: &[IdentityUpdate]) -
         }
     }
     events
+}
+
+/// Returns a checksum of the revisions of a staged merge, in any order.
+pub fn revisions_checksum(revisions: impl IntoIterator<Item = u64>) -> u128 {
+    let hash = |revision: u64| XxHash3_128::oneshot(&revision.to_le_bytes());
+    revisions.into_iter().map(hash).fold(0, u128::wrapping_add)
+}
+
+/// Returns the events that stage one part of a merge.
+pub(crate) fn stage_merge(
+    from: &Region,
+    versions: &[IdentityUpdate],
+    is_first: bool,
+) -> Vec<Event> {
+    let discarded = is_first.then(|| Event::StagedIdentitiesDiscarded { from: from.clone() });
+    let staged = versions.iter().map(|update| Event::IdentityStaged {
+        from: from.clone(),
+        update: Arc::new(update.clone()),
+    });
+    discarded.into_iter().chain(staged).collect()
+}
+
+/// Decides the last step of a staged merge. Its event lists no versions, because they may not fit in a history row.
+pub(crate) fn merge_staged(state: &State, from: &Region, checksum: u128) -> Outcome {
+    let (staged, from) = (state.staging().versions_from(from), from.clone());
+    if revisions_checksum(staged.iter().map(|update| update.revision)) != checksum {
+        return Err(Refusal::MergeInterrupted { from });
+    }
+    Ok(vec![Event::StagedIdentitiesMerged { from }])
+}
+
+/// Merges the staged versions of the Region `from` into this Region's identities.
+pub(crate) fn apply_staged_merge(state: &mut State, from: &Region) {
+    let staged = catch_up::end(state, from).into_iter();
+    let versions: Vec<_> = staged.map(Arc::unwrap_or_clone).collect();
+    for event in merge(state, from, &versions) {
+        super::evolve(state, &event);
+    }
 }
 
 fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Vec<(IdentityUpdate, u64)> {

@@ -21,7 +21,8 @@ pub use changes::{
     USERS_PER_ACCOUNT_MAX,
 };
 pub(crate) use changes::{change, delete, put, share};
-pub(crate) use merge::merge;
+pub use merge::revisions_checksum;
+pub(crate) use merge::{apply_staged_merge, merge, merge_staged, stage_merge};
 pub(crate) use replication::{evolve, receive_update, resend, share_earlier_deletions};
 pub use validation::{
     BOUNDARY_CHARS_MAX, POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, SESSION_SECONDS_MAX,

@@ -55,6 +55,22 @@ pub enum RecoveryStep {
     },
     /// Records that a new Region has received the cluster's identities, or that there are none.
     CompleteJoin,
+    /// Stages a part of a merge that is too large for one `MergeIdentities` step.
+    StageIdentities {
+        /// The other Region.
+        from: Region,
+        /// The other Region's versions. Their secrets are sealed under this Region's domain key.
+        versions: Vec<IdentityUpdate>,
+        /// Whether this is the first part, which discards those of an interrupted merge.
+        is_first: bool,
+    },
+    /// Merges all staged versions of another Region at once.
+    MergeStagedIdentities {
+        /// The other Region.
+        from: Region,
+        /// The [`revisions_checksum`](crate::recovery::revisions_checksum) of all parts.
+        checksum: u128,
+    },
 }
 
 impl RecoveryStep {
@@ -65,6 +81,9 @@ impl RecoveryStep {
             | Self::MoveIdentities { .. }
             | Self::Families(_)
             | Self::CancelDrain => Feature::Reconciliation.level(),
+            Self::StageIdentities { .. } | Self::MergeStagedIdentities { .. } => {
+                Feature::AtomicIdentities.level()
+            }
             Self::RecordLogLoss(_) | Self::MergeIdentities { .. } | Self::CompleteJoin => {
                 Feature::IdentityMerge.level()
             }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::recovery::{RecoveryStep, revisions_checksum};
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, IdentityUpdate, Message, State, command};
 use keyrum_types::Region;
 
@@ -12,6 +12,9 @@ use crate::identity_replication::TestRegion;
 
 /// The index of the home Region.
 pub(crate) const HOME: usize = 0;
+
+/// The number of versions in one part of a merge. It is small, so that merges of one part and of several both occur.
+const MERGE_BATCH: usize = 8;
 
 pub(crate) struct IdentityCluster {
     /// The remaining Regions.
@@ -153,9 +156,30 @@ impl IdentityCluster {
         }
     }
 
+    /// Stages at most this many parts of a merge. Calling only this is an interrupted reconciliation.
+    pub(crate) fn stage_merge(&mut self, source: usize, parts: usize) {
+        let all = versions(self.state(source));
+        for (part, versions) in all.chunks(MERGE_BATCH).take(parts).enumerate() {
+            let (from, versions, is_first) = (self.name(source), versions.to_vec(), part == 0);
+            self.recover(
+                HOME,
+                RecoveryStep::StageIdentities {
+                    from,
+                    versions,
+                    is_first,
+                },
+            );
+        }
+    }
+
     fn merge(&mut self, source: usize) {
         let (from, versions) = (self.name(source), versions(self.state(source)));
-        self.recover(HOME, RecoveryStep::MergeIdentities { from, versions });
+        if versions.len() <= MERGE_BATCH {
+            return self.recover(HOME, RecoveryStep::MergeIdentities { from, versions });
+        }
+        self.stage_merge(source, usize::MAX);
+        let checksum = revisions_checksum(versions.iter().map(|update| update.revision));
+        self.recover(HOME, RecoveryStep::MergeStagedIdentities { from, checksum });
     }
 
     fn fence(&mut self, index: usize) {

@@ -350,6 +350,7 @@ fn run(cluster: &mut IdentityCluster, steps: &[(u8, u8)], grants_access: bool) {
                 cluster.remove_home();
             }
             52..55 => cluster.reconcile([HOME, other], size),
+            55 => cluster.stage_merge(other, size),
             _ => cluster.reconcile([other, HOME], size),
         }
     }
@@ -362,7 +363,7 @@ proptest! {
     /// revocation or loses a surviving write.
     #[test]
     fn every_region_has_a_revision_of_the_home_region(
-        steps in prop::collection::vec((0..57_u8, any::<u8>()), 0..120), grants_access: bool,
+        steps in prop::collection::vec((0..58_u8, any::<u8>()), 0..120), grants_access: bool,
     ) {
         let mut cluster = IdentityCluster::new(permissive_cluster());
         prop_assert_eq!(allowed(cluster.state(HOME)).len(), 19);

@@ -9,8 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyrum_server::RecoveryRequest;
-use keyrum_state::recovery::{IdentityVersion, IdentityVersions, REVISIONS_SKIPPED, RecoveryStep};
-use keyrum_state::{IdentityName, IdentityUpdate, Message};
+use keyrum_state::recovery::{
+    IdentityVersion, IdentityVersions, REVISIONS_SKIPPED, RecoveryStep, RegionView,
+    revisions_checksum,
+};
+use keyrum_state::{Feature, IdentityName, IdentityUpdate, Message};
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
@@ -240,12 +243,7 @@ impl Reconciler {
             differs.sort_by_key(|(_, version)| version.revision);
             let names: Vec<IdentityName> =
                 differs.into_iter().map(|(name, _)| name.clone()).collect();
-            for names in names.chunks(MERGE_BATCH) {
-                let export = RecoveryRequest::ExportIdentities(home.clone(), names.to_vec());
-                let exported: Vec<(u64, Message)> = self.request(region, &export).await?;
-                let merge = RecoveryRequest::MergeIdentities(region.clone(), exported);
-                merged.extend(self.request::<Vec<IdentityName>>(home, &merge).await?);
-            }
+            merged.extend(self.merge_from(region, home, &names).await?);
         }
         // Report only the merged identities whose contents changed in the home.
         let after: IdentityVersions = self
@@ -264,6 +262,46 @@ impl Reconciler {
             ))
         };
         Ok(merged.iter().filter_map(describe).collect())
+    }
+
+    /// Merges one Region's versions of these identities into `home`, where they take effect at once if its feature level
+    /// allows that. Returns the names of those that may have changed.
+    async fn merge_from(
+        &self,
+        source: &Region,
+        home: &Region,
+        names: &[IdentityName],
+    ) -> Result<Vec<IdentityName>, Failure> {
+        let is_staged = names.len() > MERGE_BATCH && {
+            let view: RegionView = self.request(home, &RecoveryRequest::Region).await?;
+            Feature::AtomicIdentities.applies_at(view.level)
+        };
+        let (mut stored, mut revisions) = (Vec::new(), Vec::new());
+        for (part, names) in names.chunks(MERGE_BATCH).enumerate() {
+            let export = RecoveryRequest::ExportIdentities(home.clone(), names.to_vec());
+            let exported: Vec<(u64, Message)> = self.request(source, &export).await?;
+            revisions.extend(exported.iter().filter_map(|(_, message)| match message {
+                Message::Identity(update) => Some(update.revision),
+                _ => None,
+            }));
+            let (from, is_first) = (source.clone(), part == 0);
+            let request = if is_staged {
+                RecoveryRequest::StageIdentities {
+                    from,
+                    exported,
+                    is_first,
+                }
+            } else {
+                RecoveryRequest::MergeIdentities(from, exported)
+            };
+            stored.extend(self.request::<Vec<IdentityName>>(home, &request).await?);
+        }
+        if is_staged {
+            let (from, checksum) = (source.clone(), revisions_checksum(revisions));
+            self.commit_step(home, RecoveryStep::MergeStagedIdentities { from, checksum })
+                .await?;
+        }
+        Ok(stored)
     }
 
     /// Makes `home` the identities' home in every Region, and waits until the others have received its identities.

@@ -276,6 +276,9 @@ pub fn event_json(state: &State, event: &Event) -> Value {
         Event::StagedIdentitiesDiscarded { from } => {
             json!({ "event": "StagedIdentitiesDiscarded", "from": from.as_str() })
         }
+        Event::StagedIdentitiesMerged { from } => {
+            json!({ "event": "StagedIdentitiesMerged", "from": from.as_str() })
+        }
         Event::IdentitiesSwitched { from } => {
             json!({ "event": "IdentitiesSwitched", "from": from.as_str() })
         }

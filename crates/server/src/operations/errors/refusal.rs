@@ -270,6 +270,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         // Only operators' commands get these refusals, and those commands are not part of the KMS API.
         refusal @ (Refusal::NotHomeRegion { .. }
         | Refusal::NotReconciled { .. }
+        | Refusal::MergeInterrupted { .. }
         | Refusal::IdentityChanged { .. }
         | Refusal::NoSuchIdentity { .. }
         | Refusal::InvalidIdentity { .. }

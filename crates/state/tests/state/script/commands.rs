@@ -230,15 +230,32 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "RecordLogLoss" => Command::Recover(command::Recover {
             step: RecoveryStep::RecordLogLoss([line.target_region()].into()),
         }),
-        // Merges one deleted identity from another Region.
-        "MergeDeletion" => Command::Recover(command::Recover {
-            step: RecoveryStep::MergeIdentities {
+        // These two merge or stage one deleted identity from another Region.
+        "MergeDeletion" | "StageDeletion" => {
+            let from = line.option("from").unwrap().parse().unwrap();
+            let versions = vec![keyrum_state::IdentityUpdate {
+                name: identities::parse_name(&line.words),
+                revision: line.option("revision").unwrap().parse().unwrap(),
+                identity: None,
+            }];
+            let is_first = line.option("part") == Some("1");
+            let step = match line.name {
+                "MergeDeletion" => RecoveryStep::MergeIdentities { from, versions },
+                _ => RecoveryStep::StageIdentities {
+                    from,
+                    versions,
+                    is_first,
+                },
+            };
+            Command::Recover(command::Recover { step })
+        }
+        // The words are the expected revisions.
+        "MergeStaged" => Command::Recover(command::Recover {
+            step: RecoveryStep::MergeStagedIdentities {
                 from: line.option("from").unwrap().parse().unwrap(),
-                versions: vec![keyrum_state::IdentityUpdate {
-                    name: identities::parse_name(&line.words),
-                    revision: line.option("revision").unwrap().parse().unwrap(),
-                    identity: None,
-                }],
+                checksum: keyrum_state::recovery::revisions_checksum(
+                    line.words.iter().map(|word| word.parse().unwrap()),
+                ),
             },
         }),
         "MoveIdentities" => Command::Recover(command::Recover {

@@ -330,7 +330,9 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::IdentitiesAwaited { from, through } => {
             format!("{name} from {from} through={through}")
         }
-        Event::StagedIdentitiesDiscarded { from } | Event::IdentitiesSwitched { from } => {
+        Event::StagedIdentitiesDiscarded { from }
+        | Event::IdentitiesSwitched { from }
+        | Event::StagedIdentitiesMerged { from } => {
             format!("{name} from {from}")
         }
         Event::IdentityReplicated { from, update } | Event::IdentityStaged { from, update } => {
@@ -629,6 +631,7 @@ variant_names!(
         IdentityStaged,
         StagedIdentitiesDiscarded,
         IdentitiesSwitched,
+        StagedIdentitiesMerged,
         KeyUsesRecorded,
         KeyMaterialImported,
         KeyMaterialDeleted,
@@ -741,5 +744,6 @@ variant_names!(
         ExternalKeyInUse,
         RegionRemoved,
         NotReconciled,
+        MergeInterrupted,
     }
 );
