@@ -141,6 +141,10 @@ fn expected_result(
     {
         return unsupported(format!("{arn} is not a multi-region key."));
     }
+    // Contrary to the table, AWS KMS rejects a new replica as a replica.
+    if operation == "ReplicateKey" && state == "Creating" {
+        return unsupported(format!("{arn} is not a multi-region primary key."));
+    }
     // A primary key that is pending deletion has no replicas left that could become the primary.
     if operation == "UpdatePrimaryRegion" && state == "PendingDeletion" {
         let id = arn.rsplit('/').next().expect("an ARN ends with the key ID");

@@ -85,7 +85,11 @@ fn check_can_replicate(
 ) -> Result<Family, Refusal> {
     let key = primary_key.reference();
     require_not_moving(call.state, primary_key)?;
-    require_not_creating(primary_key)?;
+    // AWS's table of key states rejects a new replica as Creating, but the service rejects it as a replica.
+    // Source: LocalStack's recording of AWS KMS, directly after a replication.
+    if !call.state.has(Feature::ReplicaErrorFirst) {
+        require_not_creating(primary_key)?;
+    }
     match primary_key.multi_region {
         None => return Err(Refusal::NotMultiRegion { key }),
         Some(MultiRegionRole::Replica) => return Err(Refusal::NotPrimary { key }),
