@@ -262,8 +262,13 @@ pub(crate) fn delete(
         });
     };
     let is_permanent = key.material(&id).is_some() || state.rotating_to(key_ref) == Some(id);
-    // The bytes are already gone. Only a pending version that can be dropped entirely is still left to delete.
-    if !version.has_bytes() && (is_permanent || stays_pending(state, key_ref, id)) {
+    // Expired material has no bytes, but is listed as imported for as long as it has its expiry date.
+    let details = state.imports(key_ref).and_then(|row| row.details.get(&id));
+    let has_expiry_date = details.is_some_and(|details| details.expires.is_some());
+    let is_imported =
+        version.has_bytes() || has_expiry_date && state.has(Feature::ExpiredMaterialDeletion);
+    // Without an import, only a pending version that can be dropped entirely is left to delete.
+    if !is_imported && (is_permanent || stays_pending(state, key_ref, id)) {
         return Ok(vec![]);
     }
     let events = vec![Event::KeyMaterialDeleted {
