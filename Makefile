@@ -69,7 +69,7 @@ long-parity:
 # Long fault injection, operator procedures, shuffled test controls, and every release's data 400 days later.
 long-faults:
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored \
-	  cluster:: power::nodes:: power::full_disk:: regions:: lab::families::
+	  cluster:: power::nodes:: power::full_disk:: power::first_start:: regions:: lab::families::
 long-procedures:
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 long-clients:

@@ -5,6 +5,7 @@
 //! same library fills the disk for the tests in `full_disk`.
 
 mod audit;
+mod first_start;
 mod full_disk;
 mod library;
 mod nodes;

@@ -12,6 +12,7 @@ const CHANGE_COUNTDOWN_OFFSET: u64 = 4;
 const SYNC_COUNTDOWN_OFFSET: u64 = 8;
 const TEAR_SEED_OFFSET: u64 = 12;
 const FULL_DISK_COUNTDOWN_OFFSET: u64 = 16;
+const KEEPS_CHANGES_OFFSET: u64 = 20;
 
 /// The power switch of all processes that are started with [`Self::environment`].
 #[derive(Debug)]
@@ -98,6 +99,12 @@ impl PowerSwitch {
         self.write_word(CHANGE_COUNTDOWN_OFFSET, changes);
     }
 
+    /// Kills all processes just before the `changes`-th file change from now. Their unsynced changes stay.
+    pub fn kill_before_change(&self, changes: u32) {
+        self.write_word(KEEPS_CHANGES_OFFSET, 1);
+        self.cut_before_change(changes);
+    }
+
     /// Cuts the power just before the `syncs`-th sync from now. Only syncs that have something to make durable count.
     pub fn cut_at_sync(&self, syncs: u32) {
         self.write_word(SYNC_COUNTDOWN_OFFSET, syncs);
@@ -115,8 +122,17 @@ impl PowerSwitch {
 
     /// Returns whether the disk is full.
     pub fn is_disk_full(&self) -> bool {
+        self.has_word(FULL_DISK_COUNTDOWN_OFFSET, 1)
+    }
+
+    /// Returns whether the power has been cut.
+    pub fn is_cut(&self) -> bool {
+        self.has_word(POWER_OFF_OFFSET, 1)
+    }
+
+    fn has_word(&self, offset: u64, word: u32) -> bool {
         let words = std::fs::read(&self.file).expect("the switch file exists");
-        words[FULL_DISK_COUNTDOWN_OFFSET as usize..][..4] == 1_u32.to_ne_bytes()
+        words[offset as usize..][..4] == word.to_ne_bytes()
     }
 
     /// Frees the disk, or keeps it from filling.

@@ -34,7 +34,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyrum_peers::NodeName;
+use keyrum_peers::{NodeName, certs};
 use keyrum_types::{Entropy, NodeId, Region, hex};
 
 use crate::files;
@@ -170,6 +170,10 @@ impl DataDir {
         entropy: &dyn Entropy,
     ) -> Result<(), DataError> {
         self.assign_ports(topology, entropy)?;
+        // A first start that ended before it wrote `cluster.json` has left certificates for a cluster ID that is lost.
+        if self.is_new || !self.record.has_started() {
+            certs::remove_if_of_other_cluster(&self.certs(), &self.record.cluster_id)?;
+        }
         if self.record.resetting {
             self.finish_reset(entropy)
         } else {

@@ -26,8 +26,8 @@
 //!
 //! # The switch file
 //!
-//! The test and all processes of the machine share the switch file. It has at least 20 bytes, which the library maps as
-//! five `u32` words in native byte order:
+//! The test and all processes of the machine share the switch file. It has at least 24 bytes, which the library maps as
+//! six `u32` words in native byte order:
 //!
 //! 1. The power state, which is 0 while the power is on.
 //! 2. A countdown of changes to tracked files, over all processes together. The power is cut when it reaches 0. It is
@@ -36,6 +36,7 @@
 //! 4. A seed. If it is not 0, unsynced changes are torn at random instead of undone completely; see `TornWrites`.
 //! 5. A countdown to a full disk, which is disabled at 0. Each sync that has something to make durable decrements it.
 //!    The sync that brings it to 1 fails with `ENOSPC`, and while it is 1, so does every write that extends a file.
+//! 6. A flag. If it is not 0, the processes exit without undoing or reporting anything, as if they were killed.
 //!
 //! Two more paths are formed by appending a suffix to the switch file's path. The directory `.stash` holds files that
 //! were removed, replaced or never durably created. Each process that loses power appends one line of JSON to the file

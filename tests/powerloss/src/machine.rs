@@ -23,13 +23,14 @@ pub(crate) struct Machine {
 }
 
 /// The words of the switch file. The constants below are their indexes.
-type SwitchWords = [AtomicU32; 5];
+type SwitchWords = [AtomicU32; 6];
 /// The word that is 0 while the power is on.
 const POWER_OFF: usize = 0;
 const CHANGE_COUNTDOWN: usize = 1;
 const SYNC_COUNTDOWN: usize = 2;
 const TEAR_SEED: usize = 3;
 const FULL_DISK_COUNTDOWN: usize = 4;
+const KEEPS_CHANGES: usize = 5;
 
 static MACHINE: OnceLock<Machine> = OnceLock::new();
 
@@ -111,6 +112,11 @@ impl Machine {
     /// Returns whether the power is on.
     pub(crate) fn has_power(&self) -> bool {
         self.switch[POWER_OFF].load(Ordering::SeqCst) == 0
+    }
+
+    /// Returns whether cutting the power only kills the processes.
+    pub(crate) fn keeps_changes(&self) -> bool {
+        self.switch[KEEPS_CHANGES].load(Ordering::SeqCst) != 0
     }
 
     /// Returns the seed for tearing unsynced changes, or `None` if they are undone completely.

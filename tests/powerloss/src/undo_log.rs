@@ -484,8 +484,9 @@ fn resize(fd: RawFd, size: u64) {
 ///
 /// The caller holds the undo log's lock, so no other thread can change a tracked file meanwhile.
 pub(crate) fn lose_power(machine: &Machine, log: &mut UndoLog) -> ! {
-    let line = log.undo(machine);
-    machine.report(&line);
+    if !machine.keeps_changes() {
+        machine.report(&log.undo(machine));
+    }
     // SAFETY: `exit_group` takes only an integer, and ends all threads at once.
     unsafe { libc::syscall(libc::SYS_exit_group, 137) };
     std::process::abort()

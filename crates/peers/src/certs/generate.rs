@@ -23,6 +23,9 @@ use super::paths::{
 };
 use crate::node_name::NodeName;
 
+/// The start of a CA's common name, which the cluster ID follows.
+const AUTHORITY_NAME_PREFIX: &str = "keyrum cluster ";
+
 /// Returns whether the file with the trusted CAs is missing.
 pub fn is_authority_missing(dir: &Path) -> bool {
     !authority_path(dir).exists()
@@ -107,6 +110,32 @@ pub fn can_sign(dir: &Path) -> bool {
     authority_key_path(dir).exists()
 }
 
+/// Removes the CA's certificate and the nodes' certificates if Keyrum created them for another cluster, so that
+/// [`ensure`] replaces them.
+pub fn remove_if_of_other_cluster(dir: &Path, cluster_id: &str) -> Result<(), CertsError> {
+    let subject_of = |path: &Path| Some(Certificate::read_all(path).ok()?.pop()?.subject);
+    let subject = subject_of(&authority_path(dir)).unwrap_or_default();
+    let Some(other) = subject
+        .strip_prefix(AUTHORITY_NAME_PREFIX)
+        .filter(|id| *id != cluster_id)
+    else {
+        return Ok(());
+    };
+    let _lock = lock(dir)?;
+    // The other cluster may have had other nodes, and the directory may also contain the user's files.
+    for entry in fs::read_dir(dir).map_err(file_error(dir))? {
+        let path = entry.map_err(file_error(dir))?.path();
+        let is_leaf = |name: String| name.ends_with(&format!(".{other}.keyrum.internal"));
+        if path.extension().is_some_and(|extension| extension == "pem")
+            && subject_of(&path).is_some_and(is_leaf)
+        {
+            remove(&path)?;
+        }
+    }
+    // This comes last, so that an interrupted removal is repeated.
+    remove(&authority_path(dir))
+}
+
 /// Creates the operator certificate, unless it exists.
 pub fn ensure_operator(dir: &Path, cluster_id: &str) -> Result<(), CertsError> {
     if has_operator(dir) {
@@ -134,21 +163,23 @@ pub fn ensure(dir: &Path, cluster_id: &str, nodes: &[(Region, NodeId)]) -> Resul
         return Ok(());
     }
     let _lock = lock(dir)?;
-    let is_new_authority = !has_authority();
-    if is_new_authority {
+    if !has_authority() {
         // Remove an unfinished rotation, because the CA that it was replacing is gone.
         remove(&next_path(&authority_path(dir)))?;
         remove(&next_path(&authority_key_path(dir)))?;
+        // Certificates from a previous CA are invalid under a new one. After a crash, nothing would reveal them.
+        let of_nodes = nodes
+            .iter()
+            .map(|(region, node)| node_paths(dir, region, *node).0);
+        let previous = of_nodes.chain([operator_paths(dir).0, authority_path(dir)]);
+        previous
+            .filter(|path| path.exists())
+            .try_for_each(|path| remove(&path))?;
         generate_authority(cluster_id, &authority_path(dir), &authority_key_path(dir))?;
-        let (operator_cert, _) = operator_paths(dir);
-        remove(&operator_cert)?;
     }
     let issuer = signer(dir, cluster_id)?;
-    for name in nodes {
-        // Certificates from a previous CA are invalid under a new one.
-        if is_new_authority || !has_files(name) {
-            generate_node(dir, cluster_id, name, &issuer, None)?;
-        }
+    for name in nodes.iter().filter(|name| !has_files(name)) {
+        generate_node(dir, cluster_id, name, &issuer, None)?;
     }
     Ok(())
 }
@@ -316,9 +347,10 @@ pub(super) fn authority_params(cluster_id: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     // A path length of 0 lets the CA sign only leaf certificates.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params
-        .distinguished_name
-        .push(DnType::CommonName, format!("keyrum cluster {cluster_id}"));
+    params.distinguished_name.push(
+        DnType::CommonName,
+        format!("{AUTHORITY_NAME_PREFIX}{cluster_id}"),
+    );
     params.key_usages = vec![
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::DigitalSignature,
