@@ -12,6 +12,10 @@
 //! The current file may be removed, renamed or truncated while the node runs. Before and after each append, the writer
 //! checks that the path still refers to the open file. If it does not, the writer appends the records to the file that
 //! is then at that path.
+//!
+//! The file may also be [append-only](append_only).
+
+mod append_only;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -77,6 +81,17 @@ enum FileStatus {
     Replaced,
 }
 
+/// What is known about the syncs of the records that no successful sync has covered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SyncFailure {
+    /// No sync has failed.
+    None,
+    /// The previous process wrote the records, and its sync may have failed.
+    Possible,
+    /// A sync has failed.
+    Known,
+}
+
 /// The current file of a trail, together with its rotated files and its checkpoint.
 pub(crate) struct TrailFile {
     directory: PathBuf,
@@ -90,8 +105,11 @@ pub(crate) struct TrailFile {
     is_stream: bool,
     /// The end of the current file that no successful sync has covered.
     unsynced: Vec<u8>,
-    /// Whether `unsynced` must be written again, because a sync may have failed.
-    needs_rewrite: bool,
+    sync_failure: SyncFailure,
+    /// Whether the file has the remains of a failed write, which could not be removed.
+    has_fragment: bool,
+    /// The size at which the current file is rotated.
+    rotate_at_bytes: u64,
     /// Whether the directory entries of the trail's files are durable.
     is_directory_synced: bool,
 }
@@ -120,7 +138,7 @@ impl TrailFile {
             (&trail.file)
                 .take(length)
                 .read_to_end(&mut trail.unsynced)?;
-            trail.needs_rewrite = true;
+            trail.sync_failure = SyncFailure::Possible;
         }
         Ok(trail)
     }
@@ -142,9 +160,8 @@ impl TrailFile {
             _ => error,
         })?;
         let bytes = end_of_last_line(&mut file)?;
-        if file.seek(SeekFrom::End(0))? != bytes {
-            file.set_len(bytes)?;
-        }
+        let has_fragment = file.seek(SeekFrom::End(0))? != bytes
+            && append_only::if_permitted(file.set_len(bytes))?.is_none();
         let newest = rotated_file_numbers(dir, name)?
             .last()
             .copied()
@@ -161,7 +178,9 @@ impl TrailFile {
             rotation,
             sync,
             unsynced: Vec::new(),
-            needs_rewrite: false,
+            sync_failure: SyncFailure::None,
+            has_fragment,
+            rotate_at_bytes: rotation.file_bytes_max,
             is_directory_synced: false,
         })
     }
@@ -227,7 +246,9 @@ impl TrailFile {
     /// Opens the file that is at the trail's path, and creates it if necessary. Records that cannot be synced in the
     /// previous file are repeated in the new one.
     fn reopen(&mut self) -> io::Result<()> {
-        self.needs_rewrite = self.needs_rewrite || self.file.sync_data().is_err();
+        if self.file.sync_data().is_err() {
+            self.sync_failure = SyncFailure::Known;
+        }
         let mut next = Self::open_in_existing_directory(
             &self.directory,
             &self.name,
@@ -235,7 +256,7 @@ impl TrailFile {
             self.sync,
         )?;
         let start = next.position;
-        if self.needs_rewrite {
+        if self.needs_rewrite() {
             next.write(&self.unsynced)?;
         }
         *self = next;
@@ -263,10 +284,10 @@ impl TrailFile {
 
     /// Appends to the open file, after rotating it if it is full.
     fn append_to_open_file(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.needs_rewrite || self.unsynced.len() >= UNSYNCED_BYTES_MAX {
+        if self.needs_rewrite() || self.unsynced.len() >= UNSYNCED_BYTES_MAX {
             self.sync_records()?;
         }
-        if self.position.bytes >= self.rotation.file_bytes_max {
+        if self.position.bytes >= self.rotate_at_bytes {
             self.rotate()?;
         }
         self.write(lines)
@@ -274,6 +295,7 @@ impl TrailFile {
 
     /// Writes all of the lines at the end of the open file, or none of them.
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
+        self.end_fragment()?;
         let (bytes, unsynced_bytes) = (self.position.bytes, self.unsynced.len());
         let mut written = self.file.write_all(lines);
         self.position.bytes += lines.len() as u64;
@@ -282,9 +304,8 @@ impl TrailFile {
             written = self.sync_records();
         }
         if written.is_err() {
-            // A partial write would leave a broken line. If the truncation also fails, the next append starts after the
-            // fragment, and a reader sees one invalid line.
-            let _ = self.file.set_len(bytes);
+            // A partial write would leave a broken line.
+            self.has_fragment = self.file.set_len(bytes).is_err() && !self.is_stream;
             self.position.bytes = bytes;
             self.unsynced.truncate(unsynced_bytes);
         }
@@ -297,21 +318,41 @@ impl TrailFile {
             sync_directory(&self.directory)?;
             self.is_directory_synced = true;
         }
-        if self.needs_rewrite {
+        if self.needs_rewrite() {
             // In append mode, Linux ignores the offset of a write, so this needs another descriptor.
-            let file = OpenOptions::new().write(true).open(self.current_path())?;
-            let offset = self.position.bytes - self.unsynced.len() as u64;
-            file.write_all_at(&self.unsynced, offset)?;
+            let file = OpenOptions::new().write(true).open(self.current_path());
+            match append_only::if_permitted(file)? {
+                Some(file) => file.write_all_at(&self.unsynced, self.unsynced_offset())?,
+                None => self.append_unsynced_again()?,
+            }
         }
-        let synced = self.file.sync_data();
-        // A pipe or a device cannot be synced, and need not be.
-        self.needs_rewrite = synced.is_err() && !self.is_stream;
-        if self.needs_rewrite {
-            return synced;
-        }
+        self.sync_file()?;
+        self.sync_failure = SyncFailure::None;
         self.unsynced.clear();
         self.unsynced.shrink_to(UNSYNCED_BYTES_MAX);
         Ok(())
+    }
+
+    /// Syncs the open file, and remembers a failure.
+    fn sync_file(&mut self) -> io::Result<()> {
+        match self.file.sync_data() {
+            // A pipe or a device cannot be synced, and need not be.
+            Err(error) if !self.is_stream => {
+                self.sync_failure = SyncFailure::Known;
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the unsynced records must be written again, because a sync may have failed.
+    fn needs_rewrite(&self) -> bool {
+        self.sync_failure != SyncFailure::None
+    }
+
+    /// Returns where the unsynced records begin in the open file.
+    fn unsynced_offset(&self) -> u64 {
+        self.position.bytes - self.unsynced.len() as u64
     }
 
     /// Renames the current file to its rotated name, starts a new current file, and deletes the oldest rotated files
@@ -319,8 +360,18 @@ impl TrailFile {
     fn rotate(&mut self) -> io::Result<()> {
         self.sync_records()?;
         let current = self.current_path();
-        fs::rename(&current, self.rotated_path(self.position.file))?;
+        let renamed = fs::rename(&current, self.rotated_path(self.position.file));
+        if append_only::if_permitted(renamed)?.is_none() {
+            tracing::warn!(file = %current.display(),
+                "the audit file keeps growing, because it may not be renamed; if it is append-only, run `chattr -a` on it");
+            self.rotate_at_bytes = self
+                .position
+                .bytes
+                .saturating_add(self.rotation.file_bytes_max);
+            return Ok(());
+        }
         self.file = open_locked(&current)?;
+        (self.has_fragment, self.rotate_at_bytes) = (false, self.rotation.file_bytes_max);
         (self.is_stream, self.is_directory_synced) = (false, false);
         self.position = TrailPosition {
             file: self.position.file + 1,
@@ -329,7 +380,7 @@ impl TrailFile {
         let all = rotated_file_numbers(&self.directory, &self.name)?;
         let oldest_kept = self.position.file.saturating_sub(self.rotation.files_max);
         for number in all.into_iter().filter(|number| *number < oldest_kept) {
-            fs::remove_file(self.rotated_path(number))?;
+            append_only::if_permitted(fs::remove_file(self.rotated_path(number)))?;
         }
         Ok(())
     }
@@ -346,7 +397,7 @@ impl TrailFile {
 
     /// Syncs the appended records, and then saves a checkpoint for the log index `through` at the current position.
     pub(crate) fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
-        if self.needs_rewrite {
+        if self.needs_rewrite() {
             self.follow_path()?;
         }
         self.sync_records()?;
@@ -397,7 +448,10 @@ impl TrailFile {
             let mut reader = BufReader::new(file);
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line)? > 0 {
-                ids.extend(event_id(&line));
+                // An append-only file keeps its incomplete lines, whose records must be regenerated.
+                if serde_json::from_slice::<serde::de::IgnoredAny>(&line).is_ok() {
+                    ids.extend(event_id(&line));
+                }
                 line.clear();
             }
         }

@@ -13,6 +13,8 @@ const SKIPS_FILE: &str = "KEYRUM_SKIPS_FILE";
 /// A tool, privilege or file that a test needs and a machine may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prerequisite {
+    /// The privilege to make a temporary file append-only.
+    AppendOnly,
     /// The `aws` command.
     AwsCli,
     /// axe-core, which checks the console's accessibility.
@@ -45,6 +47,10 @@ impl Prerequisite {
     /// Returns the prerequisite's name in `KEYRUM_ALLOWED_SKIPS`, and advice on how to get it.
     fn name_and_advice(self) -> (&'static str, &'static str) {
         match self {
+            Self::AppendOnly => (
+                "append-only",
+                "run as root, with TMPDIR on a file system that supports `chattr +a`",
+            ),
             Self::AwsCli => ("aws-cli", "pip install awscli"),
             Self::Axe => ("axe-core", "make browser, with npm installed"),
             Self::Boto3 => ("boto3", "pip install boto3"),
