@@ -12,7 +12,7 @@
 //!
 //! - Data arrives when the partition is cleared, unless the sender abandoned the connection more than 100 seconds
 //!   earlier.
-//! - New connections hang until the connecting node times out. The TLS handshake of an incoming connection still
+//! - New connections hang until the partition is cleared. The TLS handshake of an incoming connection still
 //!   completes, because the accepting node does not yet know who is connecting. The peer handshake then gets no
 //!   response.
 //! - The partition blocks the byte stream above TCP, and does not drop packets. In a one-way partition, the other
@@ -37,7 +37,7 @@ use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, lock, spawn};
 use keyrum_store::{DiskFault, DiskFaults};
 use keyrum_types::{Entropy, Region};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::node_name::NodeName;
 
@@ -52,8 +52,8 @@ pub use kinds::{
 };
 pub use partition_shape::PartitionShape;
 
-/// How long an incoming handshake waits for a partition to be cleared before it fails. It equals the connecting node's
-/// timeout for a connection.
+/// How long an incoming handshake waits for a partition to be cleared before it fails. It is shorter than the connecting
+/// node's timeout, which therefore does not grow.
 const HANDSHAKE_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An active fault. `number` is the ID by which operators refer to it. `capture` is the state that the service saved
@@ -404,6 +404,24 @@ impl Faults {
         }
     }
 
+    /// Waits while an empty segment passes through each of `conditions`, or until no fault affects `remote`.
+    async fn wait_for_transit(&self, remote: &RemoteEnd, conditions: &[Condition]) {
+        let payload_bytes = 0;
+        let delays = conditions
+            .iter()
+            .map(|condition| condition.draw_delay(payload_bytes, &*self.entropy));
+        let delay: Duration = delays.sum();
+        let mut changed = self.changed.subscribe();
+        let cleared = async {
+            while !self.conditions(remote).iter().all(Condition::is_clear)
+                && changed.changed().await.is_ok()
+            {}
+        };
+        if !delay.is_zero() {
+            let _ = timeout(delay, cleared).await;
+        }
+    }
+
     /// Connects to a peer, subject to the active faults, and returns the wrapped connection.
     pub(crate) async fn connect(
         self: &Arc<Self>,
@@ -413,15 +431,10 @@ impl Faults {
     ) -> io::Result<BoxStream> {
         let remote = RemoteEnd::Peer(target.clone());
         self.wait_until_unblocked(&remote).await;
+        // Simulate the round trip of the TCP handshake first, so that the peer does not see an abandoned attempt.
+        self.wait_for_transit(&remote, &self.conditions(&remote))
+            .await;
         let stream = network.connect(addr).await?;
-        // The real TCP handshake is already complete, so wait for its simulated round trip here.
-        let [inbound, outbound] = self.conditions(&remote);
-        let payload_bytes = 0;
-        let round_trip = outbound.draw_delay(payload_bytes, &*self.entropy)
-            + inbound.draw_delay(payload_bytes, &*self.entropy);
-        if !round_trip.is_zero() {
-            sleep(round_trip).await;
-        }
         Ok(self.wrap(stream, Some(remote)).0)
     }
 
@@ -430,8 +443,8 @@ impl Faults {
         self.wrap(stream, None)
     }
 
-    /// Identifies the peer of an incoming connection, and waits while a partition blocks it. Fails once the peer would
-    /// have timed out.
+    /// Identifies the peer of an incoming connection, and waits while a partition blocks it. Fails if the partition
+    /// lasts.
     pub(crate) async fn admit(&self, gate: &Gate, peer: &NodeName) -> io::Result<()> {
         let remote = RemoteEnd::Peer(peer.clone());
         // A partitioned peer could not really have connected, so its handshake hangs without a response.
@@ -442,6 +455,9 @@ impl Faults {
                 "blocked by an injected network partition",
             )
         })?;
+        // The peer measures the round trip with its handshake, which has arrived without a delay.
+        let [inbound, _] = self.conditions(&remote);
+        self.wait_for_transit(&remote, &[inbound]).await;
         gate.set_remote(remote);
         Ok(())
     }

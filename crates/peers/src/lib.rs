@@ -18,10 +18,11 @@ mod tls_credentials;
 
 pub use domain_key::{DomainKeyChecker, DomainKeyIdentity, DomainKeyMismatch};
 pub use latency::SimulatedLink;
-pub use links::{Handshake, Links, Purpose};
+pub use links::{Dialed, Handshake, Links, Purpose};
 pub use node_name::{InvalidNodeName, NodeName};
 pub use operator::OperatorConnector;
 pub use revocation::RemovedNodes;
+pub use rpc::adaptive_timeout::AdaptiveTimeout;
 pub use rpc::client::{CallError, PeerClient};
 pub use rpc::kind::RpcKind;
 pub use rpc::server::{RpcHandler, serve};

@@ -9,6 +9,8 @@
 //! - A peer from the same Region has the same fingerprint of the *domain key*, the root key that encrypts the Region's
 //!   secrets.
 
+mod slow_peers;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -20,6 +22,7 @@ use keyrum_types::{Clock, Entropy, NodeId, Region};
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 
 use crate::certs::paths::server_name;
 use crate::codec;
@@ -29,11 +32,7 @@ use crate::latency::{SimulatedLink, SimulatedLinks};
 use crate::node_name::NodeName;
 use crate::tls_credentials::{TlsCredentials, TlsCredentialsError, TrackedStream};
 
-/// How long the name lookup and the TCP handshake may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long the TLS and peer handshakes may take together, on either side.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+use slow_peers::SlowHandshakes;
 
 /// The largest handshake message that is accepted, in bytes.
 const HANDSHAKE_BYTES_MAX: usize = 1024;
@@ -52,6 +51,14 @@ pub struct Links {
     simulated_links: Option<Arc<SimulatedLinks>>,
     /// The node's injected faults, or `None` if fault injection is disabled.
     faults: Option<Arc<Faults>>,
+    slow_handshakes: Arc<SlowHandshakes>,
+}
+
+/// A link that this node has opened.
+pub struct Dialed {
+    pub(crate) stream: BoxStream,
+    /// The duration of the peer handshake, which is one round trip.
+    pub(crate) round_trip: Duration,
 }
 
 /// What a connection is used for. Each purpose has its own connection, so that a long transfer never delays a
@@ -100,6 +107,7 @@ impl Links {
             credentials: Some(Arc::new(credentials)),
             simulated_links: None,
             faults: None,
+            slow_handshakes: Arc::default(),
         })
     }
 
@@ -114,6 +122,7 @@ impl Links {
             credentials: None,
             simulated_links: None,
             faults: None,
+            slow_handshakes: Arc::default(),
         }
     }
 
@@ -149,23 +158,21 @@ impl Links {
         self.credentials.as_ref()
     }
 
-    /// Connects to `target` at `addr`, and completes the handshakes.
+    /// Connects to `target` at `addr`, and completes the handshakes. This waits for as long as the peer is silent.
     pub async fn dial(
         &self,
         network: &dyn Network,
         addr: &str,
         target: &NodeName,
         purpose: Purpose,
-    ) -> io::Result<BoxStream> {
-        let connect = async {
+    ) -> io::Result<Dialed> {
+        let connect = || async {
             match &self.faults {
                 None => network.connect(addr).await,
                 Some(faults) => faults.connect(network, addr, target).await,
             }
         };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
-        let stream = stream.map_err(|_| timed_out("connecting"))??;
-        self.connect(stream, target, purpose).await
+        slow_peers::dial(connect, |stream| self.connect(stream, target, purpose)).await
     }
 
     /// Runs the client side of the handshakes on a new connection, and verifies that `target` responded.
@@ -174,36 +181,33 @@ impl Links {
         stream: BoxStream,
         target: &NodeName,
         purpose: Purpose,
-    ) -> io::Result<BoxStream> {
-        let exchange = async {
-            let stream = match &self.simulated_links {
-                Some(simulated_links) => simulated_links.wrap(&target.region, stream).await,
-                None => stream,
-            };
-            let mut stream = match &self.credentials {
-                None => stream,
-                Some(credentials) => {
-                    let name = server_name(&self.cluster_id, &target.region, target.id);
-                    let name = ServerName::try_from(name).map_err(io::Error::other)?;
-                    let loaded_credentials = credentials.current();
-                    let stream = loaded_credentials.connector.connect(name, stream).await?;
-                    Box::new(TrackedStream::new(stream, loaded_credentials)) as BoxStream
-                }
-            };
-            self.send_handshake(&mut stream, purpose).await?;
-            let response = receive_handshake(&mut stream).await?;
-            let responder = self.check_handshake(&response)?;
-            if responder != *target {
-                return Err(rejected(format!(
-                    "expected node {target} at this address, but node {responder} responded"
-                )));
-            }
-            self.check_domain_key(&response)?;
-            Ok(stream)
+    ) -> io::Result<Dialed> {
+        let stream = match &self.simulated_links {
+            Some(simulated_links) => simulated_links.wrap(&target.region, stream).await,
+            None => stream,
         };
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange)
-            .await
-            .map_err(|_| timed_out("the handshake"))?
+        let mut stream = match &self.credentials {
+            None => stream,
+            Some(credentials) => {
+                let name = server_name(&self.cluster_id, &target.region, target.id);
+                let name = ServerName::try_from(name).map_err(io::Error::other)?;
+                let loaded_credentials = credentials.current();
+                let stream = loaded_credentials.connector.connect(name, stream).await?;
+                Box::new(TrackedStream::new(stream, loaded_credentials)) as BoxStream
+            }
+        };
+        let sent_at = Instant::now();
+        self.send_handshake(&mut stream, purpose).await?;
+        let response = receive_handshake(&mut stream).await?;
+        let responder = self.check_handshake(&response)?;
+        if responder != *target {
+            return Err(rejected(format!(
+                "expected node {target} at this address, but node {responder} responded"
+            )));
+        }
+        self.check_domain_key(&response)?;
+        let round_trip = sent_at.elapsed();
+        Ok(Dialed { stream, round_trip })
     }
 
     /// Runs the server side of the handshakes on an incoming connection, and returns the link with its peer and
@@ -264,9 +268,7 @@ impl Links {
             self.check_domain_key(&handshake)?;
             Ok((stream, peer, handshake.purpose))
         };
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange)
-            .await
-            .map_err(|_| timed_out("the handshake"))?
+        self.slow_handshakes.run(exchange).await
     }
 
     /// Returns the sender of a handshake, after checking its cluster and that its Region may use the requested purpose.
@@ -332,10 +334,6 @@ async fn receive_handshake(stream: &mut BoxStream) -> io::Result<Handshake> {
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
     Ok(codec::decode(&body)?)
-}
-
-fn timed_out(step: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("{step} timed out"))
 }
 
 fn rejected(reason: String) -> io::Error {

@@ -43,6 +43,11 @@ impl Group {
         self.inner.remote_regions.nodes_of(region)
     }
 
+    /// Returns the round-trip time to a node of another Region, if there is a connection.
+    pub fn round_trip_to(&self, region: &Region, node: NodeId) -> Option<Duration> {
+        self.inner.remote_regions.client(region, node)?.round_trip()
+    }
+
     /// Updates the peer addresses of the nodes of the given Regions. A node whose address is unchanged keeps its
     /// connection.
     pub fn set_remote_regions(&self, addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>) {
@@ -56,7 +61,7 @@ impl Group {
         self.inner.remote_regions.disconnect_from(region);
     }
 
-    /// Sends a delivery to one node of another Region. The timeout is extended in proportion to the delivery's size.
+    /// Sends a delivery to one node of another Region. The timeout is extended for the delivery's size and the latency.
     pub async fn deliver(
         &self,
         region: &Region,
@@ -103,16 +108,18 @@ impl Group {
         writes: u64,
         timeout: Duration,
     ) -> Result<A, Undelivered> {
-        let undelivered = |reason| Undelivered {
+        let undelivered = |reason, timed_out_after| Undelivered {
+            timed_out_after,
             region: region.clone(),
             reason,
         };
         let peer = self.inner.remote_regions.client(region, node);
-        let peer = peer.ok_or_else(|| undelivered(format!("the Region has no node {node}")))?;
+        let peer =
+            peer.ok_or_else(|| undelivered(format!("the Region has no node {node}"), None))?;
         self.inner.proposer.record_sent(writes);
-        let response = peer.call(kind, request, timeout).await;
+        let response = peer.call_with_slack(kind, request, timeout).await;
         self.inner.proposer.record_result(writes, &response);
-        response.map_err(|error| undelivered(error.to_string()))
+        response.map_err(|error| undelivered(error.to_string(), error.timed_out_after()))
     }
 
     /// Returns a receiver that changes whenever an applied entry may have queued a message for another Region.

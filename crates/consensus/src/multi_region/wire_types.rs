@@ -5,6 +5,7 @@
 //! receiver back to the sender.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyrum_peers::codec::{self, CodecError};
 use keyrum_runtime::BoxFuture;
@@ -110,6 +111,8 @@ pub struct Undelivered {
     pub region: Region,
     /// The cause, as text for the operator.
     pub reason: String,
+    /// How long the call waited, if it was sent and then timed out.
+    pub timed_out_after: Option<Duration>,
 }
 
 impl Undelivered {

@@ -2,6 +2,7 @@
 
 use keyrum_runtime::World;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::time::sleep;
 
 use super::*;
 

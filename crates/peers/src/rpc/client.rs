@@ -1,8 +1,8 @@
 //! Sends RPCs to another node. Many RPCs can be in flight on one connection, which is reused across RPCs.
 //!
-//! A connection attempt continues even if the RPC that started it times out. The attempt has its own limits of 2
-//! seconds for the TCP connection and 3 seconds for the handshakes. The client replaces a connection when an RPC has
-//! timed out and the peer has sent nothing for 1 second, and after a certificate change on either node.
+//! A connection attempt continues even if the RPC that started it times out, so a later RPC finds the connection open.
+//! The client replaces a connection when an RPC has timed out and the peer is silent, and after a certificate change on
+//! either node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::codec;
-use crate::links::{Links, Purpose};
+use crate::links::{Dialed, Links, Purpose};
 use crate::node_name::NodeName;
 use crate::rpc::frame::{
     NO_CALL, QUEUE_FRAMES, RECONNECT, RESPONSE, frame, read_frame, write_frames,
@@ -30,6 +30,15 @@ use crate::rpc::kind::RpcKind;
 /// How long a peer may leave all calls without a response before the connection counts as broken. A shorter call that
 /// times out does not close it: reconnecting takes three round trips.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// A connection's *slack*, the time that its latency may add to a call, in round trips.
+const SLACK_ROUND_TRIPS: u32 = 4;
+
+/// The longest time that a call waits for a connection.
+const CONNECT_WAIT: Duration = Duration::from_secs(3);
+
+/// How often a connection attempt checks that it is still needed.
+const ATTEMPT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a connection with outdated TLS credentials stays in use while no new connection can be opened.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,6 +63,8 @@ pub enum CallError {
         node: NodeId,
         /// The cause.
         reason: String,
+        /// How long the call waited, if it timed out.
+        waited: Option<Duration>,
     },
     /// The node responded with an error.
     #[error("node {node} failed: {reason}")]
@@ -65,13 +76,26 @@ pub enum CallError {
     },
 }
 
+impl CallError {
+    /// Returns how long the call waited, if it was sent and then timed out.
+    pub fn timed_out_after(&self) -> Option<Duration> {
+        match self {
+            Self::NoResponse { waited, .. } => *waited,
+            Self::Unreachable { .. } | Self::Failed { .. } => None,
+        }
+    }
+}
+
 /// An RPC client for one node and one [`Purpose`]. It connects on demand, and its clones share the connection.
 #[derive(Clone)]
 pub struct PeerClient {
     inner: Arc<ClientInner>,
+    _handle: Arc<()>,
 }
 
 struct ClientInner {
+    /// Counts the client's clones. Unlike these, a connection attempt does not keep the client in use.
+    handles: Weak<()>,
     target: NodeName,
     addr: Box<dyn Fn() -> Option<String> + Send + Sync>,
     purpose: Purpose,
@@ -90,6 +114,7 @@ type ResponseSender = oneshot::Sender<Result<Vec<u8>, String>>;
 /// One open connection. `frames` queues requests for the writer task, `next_number` numbers the requests, and `dead`
 /// means that the next RPC must reconnect.
 struct Connection {
+    purpose: Purpose,
     frames: mpsc::Sender<Vec<u8>>,
     /// Dropped with the connection, which ends the task that reads its responses.
     _drop_signal: oneshot::Sender<()>,
@@ -104,14 +129,21 @@ struct PendingCalls {
     callers: BTreeMap<u64, ResponseSender>,
     /// When the first call since the last received frame was sent.
     silent_since: Option<Instant>,
+    /// The round-trip time that the handshake measured, unless a response has since been much faster. If the link gets
+    /// slower, the connection is replaced, which measures it again.
+    round_trip: Duration,
 }
 
 impl PendingCalls {
-    /// Returns whether the peer has left all requests without a response for [`SILENCE_MAX`]. The planted bug, which
-    /// only tests enable, disables this check.
+    fn slack(&self) -> Duration {
+        self.round_trip * SLACK_ROUND_TRIPS
+    }
+
+    /// Returns whether the peer has left all requests without a response for [`SILENCE_MAX`] and for the slack. The
+    /// planted bug, which only tests enable, disables this check.
     fn is_silent(&self) -> bool {
         self.silent_since
-            .is_some_and(|since| since.elapsed() >= SILENCE_MAX)
+            .is_some_and(|since| since.elapsed() >= SILENCE_MAX.max(self.slack()))
             && !planted::is(Bug::SilenceTrusted)
     }
 }
@@ -134,7 +166,10 @@ impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         let Self(connection, number) = *self;
         let mut pending = lock(&connection.pending);
-        if pending.callers.remove(&number).is_some() && pending.is_silent() {
+        // Probes queue behind a large delivery, which alone knows how long the silence may last.
+        let is_queued = connection.purpose == Purpose::Courier
+            && pending.callers.range(..number).next().is_some();
+        if pending.callers.remove(&number).is_some() && pending.is_silent() && !is_queued {
             connection.dead.store(true, Ordering::Release);
         }
     }
@@ -151,8 +186,10 @@ impl PeerClient {
     ) -> Self {
         let connection = Arc::default();
         let addr = Box::new(addr);
+        let handle = Arc::new(());
         Self {
             inner: Arc::new(ClientInner {
+                handles: Arc::downgrade(&handle),
                 target,
                 addr,
                 purpose,
@@ -160,6 +197,7 @@ impl PeerClient {
                 world,
                 connection,
             }),
+            _handle: handle,
         }
     }
 
@@ -170,19 +208,44 @@ impl PeerClient {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, CallError> {
-        let node = self.inner.target.id;
         let deadline = Instant::now() + timeout;
-        let connecting = self.connection();
-        let connection = match tokio::time::timeout_at(deadline, connecting).await {
-            Ok(connection) => connection?,
-            Err(_) => {
-                let reason = "the connection attempt timed out".to_owned();
-                return Err(CallError::Unreachable { node, reason });
-            }
-        };
-        let no_response = |reason: &str| CallError::NoResponse {
+        let connection = self.connection_within(timeout).await?;
+        self.exchange(&connection, kind, request, deadline).await
+    }
+
+    /// Works like [`call`](Self::call), but extends the timeout by a few of the link's round trips. Use it for work that
+    /// must succeed at any latency.
+    pub async fn call_with_slack<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        kind: RpcKind,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<A, CallError> {
+        let deadline = Instant::now() + timeout;
+        let connection = self.connection_within(timeout).await?;
+        let slack = lock(&connection.pending).slack();
+        self.exchange(&connection, kind, request, deadline + slack)
+            .await
+    }
+
+    /// Returns the round-trip time to the node, if there is a connection.
+    pub fn round_trip(&self) -> Option<Duration> {
+        let slot = self.inner.connection.try_lock().ok()?;
+        Some(lock(&slot.as_ref()?.pending).round_trip)
+    }
+
+    async fn exchange<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        connection: &Connection,
+        kind: RpcKind,
+        request: &Q,
+        deadline: Instant,
+    ) -> Result<A, CallError> {
+        let (node, sent_at) = (self.inner.target.id, Instant::now());
+        let no_response = |reason: &str, waited| CallError::NoResponse {
             node,
             reason: reason.to_owned(),
+            waited,
         };
         let number = connection.next_number.fetch_add(1, Ordering::Relaxed);
         let frame = frame(number, kind as u8, request);
@@ -192,7 +255,7 @@ impl PeerClient {
             pending.callers.insert(number, response);
             pending.silent_since.get_or_insert_with(Instant::now);
         }
-        let _guard = CallGuard(&connection, number);
+        let _guard = CallGuard(connection, number);
         let sending = tokio::time::timeout_at(deadline, connection.frames.send(frame));
         if connection.dead.load(Ordering::Acquire) || !matches!(sending.await, Ok(Ok(()))) {
             // A queue that stays full is treated like a closed connection, so the next RPC reconnects.
@@ -204,14 +267,28 @@ impl PeerClient {
         let response = match tokio::time::timeout_at(deadline, response_receiver).await {
             Ok(Ok(Ok(bytes))) => bytes,
             Ok(Ok(Err(reason))) => return Err(CallError::Failed { node, reason }),
-            Ok(Err(_)) => return Err(no_response("the connection was lost")),
-            Err(_) => return Err(no_response("the request timed out")),
+            Ok(Err(_)) => return Err(no_response("the connection was lost", None)),
+            Err(_) => {
+                return Err(no_response(
+                    "the request timed out",
+                    Some(sent_at.elapsed()),
+                ));
+            }
         };
-        codec::decode(&response).map_err(|error| no_response(&error.to_string()))
+        {
+            let mut pending = lock(&connection.pending);
+            pending.round_trip = pending.round_trip.min(sent_at.elapsed() * 2);
+        }
+        codec::decode(&response).map_err(|error| no_response(&error.to_string(), None))
     }
 
-    /// Waits until there is a connection, or a connection attempt has failed.
+    /// Waits for a connection, for at most as long as a call would.
     pub async fn ensure_connected(&self) -> Result<(), CallError> {
+        self.connection_within(CONNECT_WAIT).await.map(drop)
+    }
+
+    /// Waits until there is a connection, or a connection attempt has failed. This has no time limit.
+    pub async fn wait_until_connected(&self) -> Result<(), CallError> {
         self.connection().await.map(drop)
     }
 
@@ -233,6 +310,14 @@ impl PeerClient {
         }
     }
 
+    async fn connection_within(&self, limit: Duration) -> Result<Arc<Connection>, CallError> {
+        let connecting = tokio::time::timeout(limit.min(CONNECT_WAIT), self.connection());
+        connecting.await.map_err(|_| CallError::Unreachable {
+            node: self.inner.target.id,
+            reason: "the connection attempt timed out".to_owned(),
+        })?
+    }
+
     /// Returns the current connection, after opening a new one if it is missing or unusable.
     async fn connection(&self) -> Result<Arc<Connection>, CallError> {
         let slot = self.inner.connection.clone().lock_owned().await;
@@ -252,77 +337,12 @@ impl PeerClient {
         &self,
         mut slot: OwnedMutexGuard<ConnectionSlot>,
     ) -> JoinHandle<Result<Arc<Connection>, CallError>> {
-        let client = self.clone();
+        let client = self.inner.clone();
         *slot = None;
         spawn(async move {
             let connection = client.connect().await?;
             Ok(slot.insert(connection).clone())
         })
-    }
-
-    /// Opens a new connection on the thread pool that will run its tasks. A [`Purpose::Requests`] connection runs on
-    /// the threads that serve clients, because reads wait for it. All others run on the background threads.
-    ///
-    /// The future is boxed because it is recursive: each connection spawns its own renewal.
-    fn connect(&self) -> BoxFuture<'_, Result<Arc<Connection>, CallError>> {
-        let (client, tasks) = (self.clone(), &self.inner.world.tasks);
-        let connect = async move { client.open_connection().await };
-        match self.inner.purpose {
-            Purpose::Requests => Box::pin(tasks.in_serving(connect)),
-            _ => Box::pin(tasks.in_background(connect)),
-        }
-    }
-
-    /// Dials the peer, and starts the tasks that write requests, read responses and renew the connection after a
-    /// certificate change.
-    async fn open_connection(&self) -> Result<Arc<Connection>, CallError> {
-        let inner = &self.inner;
-        let unreachable = |reason: String| CallError::Unreachable {
-            node: inner.target.id,
-            reason,
-        };
-        let addr =
-            (inner.addr)().ok_or_else(|| unreachable("the node's address is unknown".into()))?;
-        // Subscribe before the handshake, so that a certificate change during the handshake is not missed.
-        let changes = inner
-            .links
-            .credentials()
-            .map(|credentials| credentials.changes());
-        let network = &*inner.world.network;
-        let connect = inner
-            .links
-            .dial(network, &addr, &inner.target, inner.purpose);
-        let stream = connect
-            .await
-            .map_err(|error| unreachable(format!("{addr}: {error}")))?;
-        let (frames, outgoing) = mpsc::channel(QUEUE_FRAMES);
-        let (drop_signal, dropped) = oneshot::channel();
-        let connection = Arc::new(Connection {
-            frames,
-            _drop_signal: drop_signal,
-            pending: Mutex::default(),
-            next_number: AtomicU64::new(0),
-            dead: AtomicBool::new(false),
-        });
-        let (reader, writer) = tokio::io::split(stream);
-        spawn(write_frames(writer, outgoing));
-        let (reconnect_signal, reconnect_requested) = oneshot::channel();
-        spawn(read_responses(
-            reader,
-            Arc::downgrade(&connection),
-            reconnect_signal,
-            dropped,
-        ));
-        if let Some(changes) = changes {
-            let (client, old_connection) = (Arc::downgrade(inner), Arc::downgrade(&connection));
-            spawn(renew_connection(
-                client,
-                old_connection,
-                changes,
-                reconnect_requested,
-            ));
-        }
-        Ok(connection)
     }
 }
 
@@ -350,25 +370,22 @@ async fn renew_connection(
             inner.replace(&old_connection, None).await;
             return;
         }
-        let peer = PeerClient {
-            inner: inner.clone(),
-        };
-        match peer.connect().await {
-            Ok(new_connection) => {
+        match tokio::time::timeout_at(deadline, inner.connect()).await {
+            Ok(Ok(new_connection)) => {
                 inner.replace(&old_connection, Some(new_connection)).await;
                 return;
             }
-            Err(_) if Instant::now() > deadline => {
+            _ if Instant::now() >= deadline => {
                 inner.replace(&old_connection, None).await;
                 return;
             }
-            Err(error) if !has_warned => {
+            Ok(Err(error)) if !has_warned => {
                 has_warned = true;
                 tracing::warn!(target = %inner.target, %error,
                     "cannot reconnect to a peer with the new certificates; the old connection stays in use for at most \
                      {} s", RENEW_TIMEOUT.as_secs());
             }
-            Err(_) => {}
+            _ => {}
         }
         drop(inner);
         tokio::time::sleep(RENEW_RETRY_INTERVAL).await;
@@ -376,6 +393,83 @@ async fn renew_connection(
 }
 
 impl ClientInner {
+    /// Opens a new connection on the thread pool that will run its tasks. A [`Purpose::Requests`] connection runs on
+    /// the threads that serve clients, because reads wait for it. All others run on the background threads.
+    ///
+    /// The future is boxed because it is recursive: each connection spawns its own renewal.
+    fn connect(self: &Arc<Self>) -> BoxFuture<'_, Result<Arc<Connection>, CallError>> {
+        let (client, tasks) = (self.clone(), &self.world.tasks);
+        let connect = async move { client.open_connection().await };
+        match self.purpose {
+            Purpose::Requests => Box::pin(tasks.in_serving(connect)),
+            _ => Box::pin(tasks.in_background(connect)),
+        }
+    }
+
+    /// Dials the peer, and starts the tasks that write requests, read responses and renew the connection after a
+    /// certificate change.
+    async fn open_connection(self: &Arc<Self>) -> Result<Arc<Connection>, CallError> {
+        let unreachable = |reason: String| CallError::Unreachable {
+            node: self.target.id,
+            reason,
+        };
+        let addr =
+            (self.addr)().ok_or_else(|| unreachable("the node's address is unknown".into()))?;
+        // Subscribe before the handshake, so that a certificate change during the handshake is not missed.
+        let changes = self
+            .links
+            .credentials()
+            .map(|credentials| credentials.changes());
+        let network = &*self.world.network;
+        let connect = self.links.dial(network, &addr, &self.target, self.purpose);
+        let dialed = tokio::select! {
+            biased;
+            dialed = connect => dialed.map_err(|error| error.to_string()),
+            () = self.wait_until_obsolete(&addr) => Err("the address is no longer in use".to_owned()),
+        };
+        let Dialed { stream, round_trip } =
+            dialed.map_err(|error| unreachable(format!("{addr}: {error}")))?;
+        let (frames, outgoing) = mpsc::channel(QUEUE_FRAMES);
+        let (drop_signal, dropped) = oneshot::channel();
+        let connection = Arc::new(Connection {
+            frames,
+            _drop_signal: drop_signal,
+            purpose: self.purpose,
+            pending: Mutex::new(PendingCalls {
+                round_trip,
+                ..PendingCalls::default()
+            }),
+            next_number: AtomicU64::new(0),
+            dead: AtomicBool::new(false),
+        });
+        let (reader, writer) = tokio::io::split(stream);
+        spawn(write_frames(writer, outgoing));
+        let (reconnect_signal, reconnect_requested) = oneshot::channel();
+        spawn(read_responses(
+            reader,
+            Arc::downgrade(&connection),
+            reconnect_signal,
+            dropped,
+        ));
+        if let Some(changes) = changes {
+            let (client, old_connection) = (Arc::downgrade(self), Arc::downgrade(&connection));
+            spawn(renew_connection(
+                client,
+                old_connection,
+                changes,
+                reconnect_requested,
+            ));
+        }
+        Ok(connection)
+    }
+
+    /// Waits until the client has been dropped, or the node no longer has this address.
+    async fn wait_until_obsolete(&self, addr: &str) {
+        while self.handles.strong_count() > 0 && (self.addr)().as_deref() == Some(addr) {
+            tokio::time::sleep(ATTEMPT_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Stores `replacement` in place of the old connection, unless an RPC has replaced that connection already.
     async fn replace(
         &self,

@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use keyrum_consensus::{Delivery, NodeStatus, Receipt};
 use keyrum_crypto::RegionPublicKey;
+use keyrum_peers::AdaptiveTimeout;
 use keyrum_runtime::lock;
 use keyrum_state::{Channel, Command, KeyRef, Message, State, command};
 use keyrum_types::{LogIndex, NodeId, Region};
@@ -67,7 +68,7 @@ use batch::{MESSAGES_MAX, first_batch};
 use catch_up::CatchUp;
 pub(crate) use receive::DeliveryReceiver;
 
-/// How long a node may take to respond before the courier tries another node. Resending a delivery is safe.
+/// How long a node on a fast link may take to respond before the courier tries another. Resending a delivery is safe.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The initial and the maximum backoff after a failure.
@@ -124,6 +125,10 @@ pub(crate) struct Route {
     pub(crate) to: Region,
     /// The node that responded last, which is tried first.
     preferred_node: Option<NodeId>,
+    /// The timeout for a delivery without messages.
+    probe_timeout: AdaptiveTimeout,
+    /// The timeout for a batch. It shrinks only at the end of a backlog, because a failure can repeat earlier batches.
+    batch_timeout: AdaptiveTimeout,
     /// Whether the check that the two Regions have not diverged (by one of them losing log entries) has passed since
     /// this node became leader and since the last failure. The check runs before any material is wrapped.
     is_verified: bool,
@@ -166,6 +171,8 @@ impl Route {
         Self {
             to,
             preferred_node: None,
+            probe_timeout: AdaptiveTimeout::default(),
+            batch_timeout: AdaptiveTimeout::default(),
             is_verified: false,
             acknowledged: None,
             catch_up: None,
@@ -395,7 +402,8 @@ impl Replication {
         self.couriers.record_waiting(&to, *oldest, channel);
         let empties_queue = batch.last().is_some_and(|(last, _)| *last == channel.sent);
         let batching = &mut route.batching;
-        batching.begin(Instant::now(), batch.len(), empties_queue);
+        let started = Instant::now();
+        batching.begin(started, batch.len(), empties_queue);
         // Wrap the batch's secrets for the other Region, and send it.
         let replication = self.clone();
         let wrap = move || replication.wrap_batch(&to, &batch);
@@ -418,6 +426,9 @@ impl Replication {
                 return Ok(true);
             }
         };
+        if empties_queue || !held.is_empty() {
+            route.batch_timeout.record_success(started.elapsed());
+        }
         if through > after {
             route.acknowledge(through);
         }
@@ -434,17 +445,33 @@ impl Replication {
         let group = &self.group;
         let mut failure = "the Region has no nodes".to_owned();
         let mut nodes = group.nodes_of(&route.to);
-        // `false` sorts first, which moves the preferred node to the front.
-        nodes.sort_by_key(|node| Some(*node) != route.preferred_node);
+        // Nodes that are seconds slower come last. Among the others, `false` moves the preferred node to the front.
+        nodes.sort_by_cached_key(|node| {
+            let round_trip = group.round_trip_to(&route.to, *node).unwrap_or_default();
+            (round_trip.as_secs(), Some(*node) != route.preferred_node)
+        });
+        let timeout = if delivery.messages.is_empty() {
+            &mut route.probe_timeout
+        } else {
+            &mut route.batch_timeout
+        };
+        let mut waited = None;
         for node in nodes {
-            let call = group.deliver(&route.to, node, delivery, CALL_TIMEOUT);
-            match call.await {
+            let (started, limit) = (Instant::now(), timeout.at_least(CALL_TIMEOUT));
+            match group.deliver(&route.to, node, delivery, limit).await {
                 Ok(receipt) => {
                     route.preferred_node = Some(node);
+                    route.probe_timeout.record_success(started.elapsed());
                     return Ok(receipt);
                 }
-                Err(error) => failure = error.to_string(),
+                Err(error) => {
+                    (failure, waited) = (error.to_string(), waited.max(error.timed_out_after))
+                }
             }
+        }
+        // No node has succeeded, so the link may be too slow for the timeout.
+        if let Some(waited) = waited {
+            timeout.record_timeout(waited);
         }
         self.look_up_remote_regions().await;
         Err(failure)

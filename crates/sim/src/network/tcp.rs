@@ -120,8 +120,9 @@ impl Network {
     fn receive(&mut self, (from, to): Direction, segment: Segment) {
         let socket = match segment {
             Segment::Connect(port, reply) => {
-                // Dropping the reply refuses the connection.
-                if let Some(listener) = self.listeners.get(&(to, port)) {
+                // Dropping the reply refuses the connection. TCP's handshake needs the way back too.
+                let can_reply = self.routes.get(&(to, from)).is_none_or(|back| !back.is_cut);
+                if let Some(listener) = self.listeners.get(&(to, port)).filter(|_| can_reply) {
                     drop(listener.send((from, reply)));
                 }
                 return;
