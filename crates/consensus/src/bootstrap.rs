@@ -151,7 +151,8 @@ impl Inner {
             let peer = self.directory.request_client(node);
             (
                 node,
-                peer.call(RpcKind::Presence, &request, POLL_TIMEOUT).await,
+                peer.call_with_slack(RpcKind::Presence, &request, POLL_TIMEOUT)
+                    .await,
             )
         };
         join_all(others.into_iter().map(poll))

@@ -257,7 +257,10 @@ impl Group {
                 return Some((node, own.clone()));
             }
             let peer = self.inner.directory.request_client(node);
-            let response = peer.call(kind, request, QUERY_TIMEOUT).await.ok()?;
+            let response = peer
+                .call_with_slack(kind, request, QUERY_TIMEOUT)
+                .await
+                .ok()?;
             Some((node, response))
         };
         let responses = futures_util::future::join_all(nodes.into_iter().map(query)).await;

@@ -19,7 +19,7 @@ use crate::group::{Group, Inner};
 pub(crate) const PEER_PART_BYTES: usize = 64 << 10;
 /// A part for an operator ends once it has this many bytes.
 const OPERATOR_PART_BYTES: usize = 2 << 20;
-/// How long a peer may take to send a part.
+/// How long a peer on a fast link may take to send a part.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The rows of one contiguous range of a node's history. Peers of all versions exchange this type.
@@ -170,8 +170,13 @@ impl Inner {
         };
         for node in members.into_iter().filter(|node| *node != self.config.node) {
             let (peer, sent_at) = (self.directory.request_client(node), Instant::now());
-            let part: Result<HistoryPart, _> =
-                peer.call(RpcKind::History, &from, PEER_TIMEOUT).await;
+            let timeouts = &self.directory.history_timeouts;
+            let timeout = timeouts.at_least(node, PEER_TIMEOUT);
+            let part: Result<HistoryPart, _> = peer.call(RpcKind::History, &from, timeout).await;
+            match &part {
+                Ok(_) => timeouts.record_success(node, sent_at.elapsed()),
+                Err(error) => timeouts.record_failure(node, error),
+            }
             let Some(mut part) = part.ok().filter(|part| part.through >= from) else {
                 fetched.is_final = false;
                 continue;

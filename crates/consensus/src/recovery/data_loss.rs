@@ -220,7 +220,10 @@ impl Inner {
         let other_nodes = self.config.peers.keys().filter(|node| **node != me);
         let query = |node: NodeId| async move {
             let peer = self.directory.request_client(node);
-            match peer.call(RpcKind::Voters, &(), VOTERS_QUERY_TIMEOUT).await {
+            match peer
+                .call_with_slack(RpcKind::Voters, &(), VOTERS_QUERY_TIMEOUT)
+                .await
+            {
                 Ok(voters) => Some(voters),
                 // An older version does not support this RPC.
                 Err(CallError::Failed { .. }) => Some(BTreeSet::new()),

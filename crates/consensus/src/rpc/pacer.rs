@@ -23,9 +23,6 @@ const TRANSMIT_TARGET: Duration = Duration::from_millis(100);
 /// The lowest bandwidth at which a batch arrives within its first timeout: 0.4 Mbit/s.
 const BYTES_PER_MS_MIN: usize = 50;
 
-/// The largest factor by which repeated timeouts multiply the next timeout.
-const TIMEOUT_FACTOR_MAX: u32 = 16;
-
 /// Returns the time to allow for sending `bytes` over a narrow link.
 pub(crate) fn transmit_allowance(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS_MIN) as u64)
@@ -71,7 +68,7 @@ impl Pacer {
         let response = peer.call(kind, batch, timeout).await;
         let elapsed = started.elapsed();
         if elapsed >= timeout {
-            self.timeout_factor = (self.timeout_factor * 2).min(TIMEOUT_FACTOR_MAX);
+            self.timeout_factor = self.timeout_factor.saturating_mul(2);
         } else if elapsed < base_timeout {
             self.timeout_factor = 1;
         }

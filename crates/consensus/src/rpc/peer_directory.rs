@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use keyrum_peers::{Links, NodeName, PeerClient, Purpose};
+use keyrum_peers::{AdaptiveTimeout, CallError, Links, NodeName, PeerClient, Purpose};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
 
@@ -35,6 +36,33 @@ impl FollowerAcks {
     }
 }
 
+/// The timeout of one kind of transfer with each node. It outlives a failed transfer, so that the next one waits longer.
+#[derive(Default)]
+pub(crate) struct TransferTimeouts(Mutex<BTreeMap<NodeId, AdaptiveTimeout>>);
+
+impl TransferTimeouts {
+    /// Returns the timeout for a node. `base` is the timeout on a fast link.
+    pub(crate) fn at_least(&self, node: NodeId, base: Duration) -> Duration {
+        lock(&self.0).entry(node).or_default().at_least(base)
+    }
+
+    pub(crate) fn record_success(&self, node: NodeId, elapsed: Duration) {
+        lock(&self.0)
+            .entry(node)
+            .or_default()
+            .record_success(elapsed);
+    }
+
+    pub(crate) fn record_failure(&self, node: NodeId, error: &CallError) {
+        if let Some(waited) = error.timed_out_after() {
+            lock(&self.0)
+                .entry(node)
+                .or_default()
+                .record_timeout(waited);
+        }
+    }
+}
+
 /// Resolves node IDs to addresses, and creates and caches the RPC clients for those nodes.
 ///
 /// It also holds the state that openraft's RPC clients share with the rest of the node, such as `vote_hold`: until when
@@ -48,6 +76,8 @@ pub(crate) struct PeerDirectory {
     pub(crate) acknowledged: FollowerAcks,
     pub(crate) vote_hold: VoteHold,
     pub(crate) snapshot_transfers: SnapshotTransferTracker,
+    pub(crate) snapshot_timeouts: TransferTimeouts,
+    pub(crate) history_timeouts: TransferTimeouts,
     configured_addrs: BTreeMap<NodeId, String>,
     learned_addrs: Mutex<BTreeMap<NodeId, String>>,
     clients: Mutex<BTreeMap<(NodeId, Purpose), PeerClient>>,
@@ -67,6 +97,8 @@ impl PeerDirectory {
             acknowledged: FollowerAcks::default(),
             vote_hold: VoteHold::default(),
             snapshot_transfers: SnapshotTransferTracker::default(),
+            snapshot_timeouts: TransferTimeouts::default(),
+            history_timeouts: TransferTimeouts::default(),
             configured_addrs: config.peers.clone(),
             learned_addrs: Mutex::default(),
             clients: Mutex::default(),

@@ -11,9 +11,10 @@ use keyrum_peers::{CallError, PeerClient, RpcKind, codec};
 use keyrum_state::Digest;
 use keyrum_state::codec::StateDecoder;
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{Entropy, byte_string};
+use keyrum_types::{Entropy, NodeId, byte_string};
 use openraft::raft::SnapshotResponse;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::group::Inner;
 use crate::raft::format;
@@ -23,7 +24,7 @@ use crate::rpc::pacer::Pacer;
 use crate::rpc::peer_directory::PeerDirectory;
 use crate::snapshot::{Snapshot, SnapshotHeader, SnapshotSource};
 
-/// How long one piece of a snapshot, or its installation, may take.
+/// How long one piece of a snapshot, or its installation, may take in the first attempt.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 type TransferError = Box<dyn Error + Send + Sync>;
@@ -49,22 +50,44 @@ pub(crate) struct Piece {
 /// Sends the latest snapshot and returns the follower's response.
 pub(crate) async fn send(
     directory: &PeerDirectory,
+    follower: NodeId,
     peer: &PeerClient,
     vote: Vote,
     source: SnapshotSource,
+) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
+    // The next transfer may have another client, which could not continue this one's connection attempt.
+    peer.wait_until_connected().await?;
+    let (timeouts, started) = (&directory.snapshot_timeouts, Instant::now());
+    let step_timeout = timeouts.at_least(follower, STEP_TIMEOUT);
+    let sent = send_steps(directory, peer, vote, source, step_timeout).await;
+    match sent.as_ref().map_err(|error| error.downcast_ref()) {
+        Ok(_) => timeouts.record_success(follower, started.elapsed()),
+        Err(Some(error)) => timeouts.record_failure(follower, error),
+        Err(None) => {}
+    }
+    sent
+}
+
+/// Sends the snapshot's header, its chunks, and the request to install it.
+async fn send_steps(
+    directory: &PeerDirectory,
+    peer: &PeerClient,
+    vote: Vote,
+    source: SnapshotSource,
+    step_timeout: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     let blocking = directory.world.blocking;
     let (SnapshotHeader { meta, digest, .. }, mut reader) = source.open(blocking).await?;
     let header = TransferHeader { vote, meta, digest };
     // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
     let in_pieces = match peer
-        .call(RpcKind::SnapshotBegin, &(&header, true), STEP_TIMEOUT)
+        .call(RpcKind::SnapshotBegin, &(&header, true), step_timeout)
         .await
     {
         Ok(()) => true,
         Err(CallError::Failed { .. }) => {
             () = peer
-                .call(RpcKind::SnapshotBegin, &header, STEP_TIMEOUT)
+                .call(RpcKind::SnapshotBegin, &header, step_timeout)
                 .await?;
             false
         }
@@ -79,7 +102,7 @@ pub(crate) async fn send(
         let Some(chunk) = chunk? else { break };
         if !in_pieces {
             () = pacer
-                .call(peer, kind, &chunk, chunk.len(), STEP_TIMEOUT)
+                .call(peer, kind, &chunk, chunk.len(), step_timeout)
                 .await?;
             continue;
         }
@@ -92,11 +115,11 @@ pub(crate) async fn send(
                 ends_chunk: rest.is_empty(),
             };
             () = pacer
-                .call(peer, kind, &piece, bytes.len(), STEP_TIMEOUT)
+                .call(peer, kind, &piece, bytes.len(), step_timeout)
                 .await?;
         }
     }
-    let response = peer.call(RpcKind::SnapshotEnd, &(), STEP_TIMEOUT).await?;
+    let response = peer.call(RpcKind::SnapshotEnd, &(), step_timeout).await?;
     Ok(Format::from_layout(response)?)
 }
 

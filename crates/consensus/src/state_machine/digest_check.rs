@@ -92,7 +92,8 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             requests.push(async move {
                 (
                     node,
-                    peer.call(RpcKind::Digest, &index, RESPONSE_TIMEOUT).await,
+                    peer.call_with_slack(RpcKind::Digest, &index, RESPONSE_TIMEOUT)
+                        .await,
                 )
             });
         }
