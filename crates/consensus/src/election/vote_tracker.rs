@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use keyrum_runtime::lock;
 use keyrum_types::NodeId;
+use openraft::RaftMetrics;
 use tokio::time::Instant;
 
-use crate::raft::types::Vote;
+use crate::raft::types::{LeaderId, TypeConfig, Vote};
 
 /// Limits the pause after a disk that hung has recovered.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -29,6 +30,8 @@ pub(crate) struct VoteTracker(Arc<Mutex<VoteState>>);
 #[derive(Debug, Default)]
 struct VoteState {
     vote: Option<(u64, NodeId)>,
+    /// Whether the vote is from before a restart, and its candidate had won.
+    had_won: bool,
     is_saving: bool,
     paused_until: Option<Instant>,
 }
@@ -40,22 +43,32 @@ impl VoteTracker {
         lock(&self.0).vote
     }
 
-    /// Returns whether this node has voted for another leader since `published`, the vote in openraft's metrics.
-    /// openraft publishes no metrics while it saves a vote, which on a hung disk is forever.
-    pub(crate) fn has_superseded(&self, published: &Vote) -> bool {
-        self.current_vote() > Some((published.leader_id.term, published.leader_id.node_id))
+    /// Returns the leader that this node knows of, where openraft's metrics alone would be wrong in two cases.
+    pub(crate) fn leader(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
+        let LeaderId { term, node_id } = metrics.vote.leader_id;
+        let state = lock(&self.0);
+        // openraft publishes no metrics while it saves a later vote, which on a hung disk is forever.
+        if state.vote > Some((term, node_id)) {
+            return None;
+        }
+        // `read_vote` hides a restarted follower's leader from openraft.
+        let is_restored =
+            state.had_won && state.vote == Some((term, node_id)) && node_id != metrics.id;
+        metrics.current_leader.or(is_restored.then_some(node_id))
     }
 
-    /// Records the vote that was read from the disk, unless a later one is known.
+    /// Records the vote that was read from the disk at startup.
     pub(crate) fn restore(&self, vote: &Vote) {
-        let term_and_node = (vote.leader_id.term, vote.leader_id.node_id);
-        lock(&self.0).vote.get_or_insert(term_and_node);
+        let mut state = lock(&self.0);
+        state.vote = Some((vote.leader_id.term, vote.leader_id.node_id));
+        state.had_won = vote.committed;
     }
 
     /// Records a new vote, and then runs `save`, which writes it to the disk.
     pub(crate) async fn record_and_save<T>(&self, vote: &Vote, save: impl Future<Output = T>) -> T {
         *lock(&self.0) = VoteState {
             vote: Some((vote.leader_id.term, vote.leader_id.node_id)),
+            had_won: false,
             is_saving: true,
             paused_until: None,
         };

@@ -243,11 +243,9 @@ impl Group {
     pub fn status(&self) -> NodeStatus {
         let inner = &self.inner;
         let mut metrics = inner.raft.metrics().borrow_watched().clone();
-        if inner.leadership.votes().has_superseded(&metrics.vote) {
-            metrics.current_leader = None;
-            if metrics.state == ServerState::Leader {
-                metrics.state = ServerState::Follower;
-            }
+        metrics.current_leader = inner.leadership.votes().leader(&metrics);
+        if metrics.state == ServerState::Leader && metrics.current_leader.is_none() {
+            metrics.state = ServerState::Follower;
         }
         let view = inner.shared.view();
         let stopped = inner.shutdown.stop_reason();

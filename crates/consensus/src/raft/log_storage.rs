@@ -143,9 +143,8 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         let is_starting = self.vote_tracker.current_vote().is_none();
         if let Some(vote) = vote.as_mut().filter(|_| is_starting) {
             self.vote_tracker.restore(vote);
-            // A restarted node remembers its vote, but not that the candidate won. openraft would otherwise withhold
-            // votes for a whole election timeout, up to 30 s, and even after a restart of all nodes. `group/start`
-            // withholds them for as long as a lease can last.
+            // Hide that the candidate won. openraft would otherwise withhold votes for a whole election timeout, up to
+            // 30 s, and even after a restart of all nodes. `group/start` withholds them for as long as a lease can last.
             vote.committed = false;
         }
         Ok(vote)

@@ -31,9 +31,8 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
                 .as_ref()
                 .err()
                 .map(ToString::to_string);
-            let is_outdated = inner.leadership.votes().has_superseded(&metrics.vote);
             (
-                metrics.current_leader.filter(|_| !is_outdated),
+                inner.leadership.votes().leader(&metrics),
                 fatal,
                 metrics.snapshot.map(|id| id.index),
             )

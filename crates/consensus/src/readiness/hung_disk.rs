@@ -50,10 +50,9 @@ pub(super) async fn watch(inner: &Inner) {
             // This node cannot save the vote for its successor, so it never sees the transfer end.
             let _ = timeout(INTERVAL, inner.transfer_leadership()).await;
         }
-        let published = inner.metrics.borrow_watched().vote;
-        if inner.leadership.votes().has_superseded(&published) {
-            inner.leadership.set_leader(None);
-        }
+        let metrics = inner.metrics.borrow_watched();
+        let leadership = &inner.leadership;
+        leadership.set_leader(leadership.votes().leader(&metrics));
     }
 }
 
