@@ -150,7 +150,7 @@ def write(scenario, wanted, done, shortened, seconds):
     (FOLDER / "index.html").write_text(
         PAGE
         % {
-            "colours": (ROOT / "crates/console/page/colours.css").read_text(),
+            "colours": (ROOT / "crates/control/src/colours.css").read_text(),
             "mood": "bad" if failed or len(done) < len(wanted) else "good",
             "sum": summary,
             "about": f"Seeds {wanted[0]} to {wanted[-1]} of <code>{html.escape(scenario)}</code>, "

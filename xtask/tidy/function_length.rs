@@ -11,7 +11,7 @@ const SCREEN_LINES: usize = 70;
 
 /// The functions that may be longer, because each is one exhaustive match with independent arms.
 const TABLES: [(&str, &str); 10] = [
-    ("crates/lab/src/history_checks/coverage.rs", "members"),
+    ("crates/checkers/src/coverage.rs", "members"),
     ("crates/state/src/authorization/condition_keys.rs", "values"),
     ("crates/control/src/faults/request.rs", "into_action"),
     ("crates/keyrum/src/cli/fault.rs", "into_request"),

@@ -39,5 +39,5 @@ pub use recovery::backup_image::{StateImage, StateSummary};
 pub use recovery::data_loss::{clear_unreliable_marker, has_unreliable_marker, mark_admitted};
 pub use recovery::quorum_loss::{StoredGroupInfo, force_single_member, read_group_info};
 pub use rewind::RewindPoint;
-pub use rpc::description::{RpcTopic, describe_request, describe_response};
+pub use rpc::description::{describe_request, describe_response};
 pub use rpc::records::decode_as_every_record;

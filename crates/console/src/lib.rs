@@ -69,13 +69,10 @@ const CSP: HeaderValue = HeaderValue::from_static(
 
 const INDEX_HTML: &str = include_str!("../page/index.html");
 
-/// The CSS colours of all pages that Keyrum shows in a browser, for the light and the dark theme.
-pub const COLOURS: &str = include_str!("../page/colours.css");
-
-/// Pairs the name of each file in `page/` with its text.
+/// Pairs the name of each file in `page/` with its text, after the colors that all pages share.
 macro_rules! page_files {
     ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../page/", $name)))),*]
+        &[("colours.css", keyrum_control::COLOURS), $(($name, include_str!(concat!("../page/", $name)))),*]
     };
 }
 
@@ -86,7 +83,6 @@ const FILES: &[(&str, &str)] = page_files![
     "banners.js",
     "calls.js",
     "cluster.js",
-    "colours.css",
     "commands.js",
     "console.css",
     "dialog.js",

@@ -29,3 +29,6 @@ pub use error::ControlError;
 
 /// An error that a command only prints. Its message names the cause, and the step that the user should take next.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// The CSS colours of all pages that Keyrum shows in a browser, for the light and the dark theme.
+pub const COLOURS: &str = include_str!("colours.css");

@@ -6,12 +6,8 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-pub mod animation;
 pub mod checksum;
 pub mod comparison;
-pub mod conclusion;
-pub mod experiment;
-pub mod formatting;
 pub mod history_checks;
 pub mod measure;
 pub mod mechanisms;
@@ -22,7 +18,9 @@ pub mod runner;
 pub mod scenario;
 pub mod script;
 pub mod seeded_rng;
-pub mod space_time;
 pub mod state_checks;
 pub mod sweep;
 pub mod workload;
+
+// The record of a run is part of the lab's interface.
+pub use keyrum_checkers::{animation, conclusion, experiment, formatting, space_time};

@@ -11,10 +11,10 @@ mod impact;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use keyrum_checkers::stale_read_ages;
 use serde::{Deserialize, Serialize};
 
 use crate::experiment::{Call, Experiment, LeaderObservation, MemberObservation, is_write};
-use crate::history_checks::stale_read_ages;
 
 pub use impact::{FaultImpact, impact_table, impacts};
 

@@ -1,7 +1,7 @@
 //! What the lab knows about each safety mechanism: its purpose, its cost, and a scenario that fails without it.
 
-use keyrum_consensus::RpcTopic::{self, *};
 use keyrum_types::Mechanism;
+use keyrum_types::RpcTopic::{self, *};
 
 use crate::formatting::count;
 

@@ -42,6 +42,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
@@ -52,7 +53,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::conclusion::SeedTally;
 use crate::experiment::{CheckResult, Experiment, RegionMembers, Status};
 use crate::history_checks;
-use crate::history_checks::LEFT_BEHIND;
 use crate::outputs::{self, Outputs};
 use crate::scenario::{ExecutionMode, Override, Scenario};
 use crate::script::ControlRequests;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_lab::history_checks::coverage::{Coverage, members};
+use keyrum_checkers::coverage::{Coverage, members};
 use keyrum_reference::{check_generated, markdown_table};
 use keyrum_types::Operation;
 

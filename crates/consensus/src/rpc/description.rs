@@ -2,34 +2,15 @@
 
 use keyrum_peers::{RpcKind, codec};
 use keyrum_state::{Message, Refusal};
+use keyrum_types::RpcTopic;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
-use serde::{Deserialize, Serialize};
 
 use crate::multi_region::wire_types::{Delivery, Receipt};
 use crate::propose::ProposeResponse;
 use crate::raft::format::{self, AppendResponse};
 use crate::raft::types::{EncodedProposal, TypeConfig};
 use crate::reads::{ReadRequest, ReadResponse};
-
-/// What an RPC is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RpcTopic {
-    /// An AppendEntries request with entries.
-    Entries,
-    /// An AppendEntries request without entries.
-    Heartbeat,
-    /// A pre-vote.
-    PreVote,
-    /// A RequestVote request.
-    Vote,
-    /// A leader's query whether a node still follows it.
-    LeadershipCheck,
-    /// A command that a follower forwards to its leader.
-    Proposal,
-    /// Messages for another Region.
-    Delivery,
-}
 
 /// Returns the topic and the description of a request, or `None` if it has none of the topics.
 pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)> {

@@ -1,5 +1,6 @@
 //! Prints the verdicts of a checked experiment, and writes its history and report files.
 
+use keyrum_checkers::export;
 use keyrum_control::Failure;
 use keyrum_node::output;
 use serde_json::json;
@@ -8,7 +9,6 @@ use super::{Outputs, write_output};
 use crate::conclusion::Conclusion;
 use crate::experiment::{CheckResult, Experiment, Status, describe_unchecked};
 use crate::formatting::count;
-use crate::history_checks::export;
 use crate::measure::{Measurements, impact_table, impacts};
 use crate::report;
 use crate::script::timeline::timeline;

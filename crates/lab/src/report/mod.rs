@@ -31,7 +31,7 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_console::COLOURS;
+use keyrum_control::COLOURS;
 use ring::digest::{SHA256, digest};
 
 pub use self::sections::verdict_line;

@@ -14,7 +14,6 @@ use super::text::{
     outcome_style, truncate, truncate_at_line,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, Outcome, Violation};
-use crate::history_checks;
 
 /// The maximum number of calls in a diagram, apart from the offending call. A longer diagram would be unreadable.
 const CALLS_MAX: usize = 40;
@@ -73,7 +72,7 @@ pub(super) fn violation(
         );
     }
     // Warn the reader if the calls in the diagram are not a violation without the rest of the history.
-    if call_count <= CALLS_MAX && !history_checks::is_self_contained(experiment, violation) {
+    if call_count <= CALLS_MAX && !keyrum_checkers::is_self_contained(experiment, violation) {
         html += "<p class=\"note\">These calls are a violation only in the context of the whole run: no other call in the run explains their results.</p>\n";
     }
     draw(&mut html, experiment, &calls, violation.offender);

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use keyrum_checkers::INSPECTOR_CLIENT;
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::World;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::experiment::Outcome;
-use crate::history_checks::INSPECTOR_CLIENT;
 use crate::workload::api::RecordingClient;
 use crate::workload::cluster_map::{ClusterMap, NodeLocation};
 use crate::workload::recorder::Recorder;

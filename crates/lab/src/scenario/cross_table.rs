@@ -11,7 +11,7 @@ use toml::Spanned;
 use super::{ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Origin, Scenario, ValidationError};
 use crate::experiment::{CheckResult, CheckVerdict};
 use crate::formatting::list;
-use crate::history_checks::{CHECKERS, LIVE_CHECKS};
+use crate::history_checks::{LIVE_CHECKS, checkers};
 use crate::state_checks::Finding;
 use crate::workload::OPERATIONS;
 
@@ -87,7 +87,7 @@ impl Scenario {
         let names = self.topology.regions();
         let regions: Vec<Region> = names.iter().filter_map(|name| name.parse().ok()).collect();
         link::check(&self.links, &regions.iter().collect())?;
-        let known: Vec<&str> = CHECKERS
+        let known: Vec<&str> = checkers()
             .iter()
             .map(|checker| checker.name)
             .chain(LIVE_CHECKS)

@@ -8,10 +8,7 @@ use keyrum_types::{NodeId, Operation};
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
-use crate::experiment::{Call, Outcome, is_write};
-
-/// The name of this check in findings.
-pub const CHECK: &str = "not-exercised";
+use crate::experiment::{Call, NOT_EXERCISED, Outcome, is_write};
 
 /// Counts the faults, requests and cluster events of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,7 +190,7 @@ pub fn check_families(metrics: &RunMetrics, pace: u64) -> Vec<Finding> {
 fn unmet_requirements(requirements: &[(bool, &str)]) -> Vec<Finding> {
     let unmet = requirements.iter().filter(|(is_met, _)| !*is_met);
     unmet
-        .map(|(_, message)| Finding::new(CHECK, message))
+        .map(|(_, message)| Finding::new(NOT_EXERCISED, message))
         .collect()
 }
 
@@ -259,12 +256,16 @@ pub fn check_load(metrics: &RunMetrics, nodes_per_region: NodeId) -> Vec<Finding
 /// Adds one more finding if `random_had_no_effect` is set, which means that none of the random faults took effect.
 pub fn check_faults(ineffective_faults: &[String], random_had_no_effect: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let no_effect_finding =
-        |fault: &String| Finding::new(CHECK, format_args!("this fault never took effect: {fault}"));
+    let no_effect_finding = |fault: &String| {
+        Finding::new(
+            NOT_EXERCISED,
+            format_args!("this fault never took effect: {fault}"),
+        )
+    };
     findings.extend(ineffective_faults.iter().map(no_effect_finding));
     if random_had_no_effect {
         findings.push(Finding::new(
-            CHECK,
+            NOT_EXERCISED,
             "no random fault took effect; raise `per_minute`, or make the run longer",
         ));
     }

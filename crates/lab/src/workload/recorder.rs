@@ -10,7 +10,7 @@ use keyrum_types::{Entropy, NodeId};
 use ring::hmac;
 use serde_json::Value;
 
-use crate::experiment::{Call, Outcome};
+use crate::experiment::{Call, MATERIAL_TAG, Outcome};
 
 /// The fields that are replaced by fingerprints, in alphabetical order for binary search. They hold secrets, or long
 /// binary values that only need to be compared. Source: the fields that the service model marks as a blob or as
@@ -37,9 +37,6 @@ const FINGERPRINTED: [&str; 20] = [
     "SharedSecretCiphertextBlob",
     "Signature",
 ];
-
-/// The tag from which a test cluster takes a new key's material.
-pub(crate) const MATERIAL_TAG: &str = "_custom_key_material_";
 
 /// The length of a fingerprint in bytes.
 const FINGERPRINT_BYTES: usize = 8;

@@ -4,9 +4,10 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use keyrum_consensus::{RpcTopic, describe_request, describe_response};
+use keyrum_consensus::{describe_request, describe_response};
 use keyrum_lab::space_time::Arrow;
 use keyrum_peers::RpcKind;
+use keyrum_types::RpcTopic;
 
 use super::message_recorder::Direction;
 use crate::{API_PORT, cluster};

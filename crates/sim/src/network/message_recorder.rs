@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
-use keyrum_consensus::{self as consensus, RpcTopic};
+use keyrum_consensus as consensus;
 use keyrum_lab::animation::{Animation, MessageKind, Messages, Role};
 use keyrum_lab::space_time::Arrow;
 use keyrum_peers::RpcKind;
 use keyrum_runtime::lock;
+use keyrum_types::RpcTopic;
 
 use super::arrow_recorder::{ArrowRecorder, Frame};
 use crate::cluster;

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use keyrum_checkers::LEFT_BEHIND;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::history_checks::LEFT_BEHIND;
 use keyrum_lab::mechanisms;
 use keyrum_lab::runner::left_behind;
 use keyrum_lab::scenario::{

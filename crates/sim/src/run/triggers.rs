@@ -5,9 +5,10 @@
 
 use std::fmt;
 
+use keyrum_lab::experiment::NOT_EXERCISED;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::scenario::{Event, FaultPlan, NodeChoice, Origin};
-use keyrum_lab::state_checks::{Finding, exercised};
+use keyrum_lab::state_checks::Finding;
 use keyrum_types::NodeId;
 
 use super::Run;
@@ -160,11 +161,11 @@ impl Run {
                      causes the trigger's event early enough for the triggered fault to end \
                      within the run"
                 );
-                findings.push(Finding::new(exercised::CHECK, message));
+                findings.push(Finding::new(NOT_EXERCISED, message));
             }
         }
         if expects_random && !random_fired {
-            findings.push(Finding::new(exercised::CHECK, "no random trigger fired"));
+            findings.push(Finding::new(NOT_EXERCISED, "no random trigger fired"));
         }
         findings
     }

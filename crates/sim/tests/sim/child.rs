@@ -6,8 +6,8 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use keyrum_checkers::export;
 use keyrum_lab::experiment::Experiment;
-use keyrum_lab::history_checks::export;
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_sim::plant::PlantedBug;
 use keyrum_sim::{SimOptions, Verdict, record, run};

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
+use keyrum_checkers::export::PorcupineOperation;
+use keyrum_checkers::{CHECKERS, export};
 use keyrum_lab::experiment::{CheckVerdict, Experiment};
-use keyrum_lab::history_checks::export::PorcupineOperation;
-use keyrum_lab::history_checks::{CHECKERS, export};
 use keyrum_prerequisites::Prerequisite;
 use todc_utils::{Action, History, Specification, WGLChecker};
 

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+use keyrum_checkers::coverage::{Coverage, coverage_of};
+use keyrum_checkers::{check_guarantees, checker_by_name};
 use keyrum_lab::experiment::{Call, CheckVerdict, Experiment, Outcome};
-use keyrum_lab::history_checks::coverage::{Coverage, coverage_of};
-use keyrum_lab::history_checks::{check_guarantees, checker_by_name};
 use keyrum_types::Operation::{self, *};
 use serde_json::{Value, json};
 

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_checkers::{CHECKERS, export};
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::{Call, CheckVerdict, Experiment, Outcome};
-use keyrum_lab::history_checks;
-use keyrum_lab::history_checks::{CHECKERS, export};
 use keyrum_lab::scenario::NodeChoice;
 use keyrum_lab::workload::{OPERATIONS, Readers, Route, Workload, WorkloadKind};
 use keyrum_sim::{SimOptions, record};
@@ -144,15 +143,15 @@ fn extended_every_workload_works_and_is_checked() {
 
 /// Fails if a checker rejects correct behavior, has nothing to check or gives up, or if the history cannot be exported.
 fn assert_checkers_pass(experiment: &Experiment) {
-    // These two checkers do not check the clients' calls.
-    let guaranteed = CHECKERS.iter().filter(|checker| {
-        checker.is_guaranteed && !["exercised", "channels"].contains(&checker.name)
-    });
+    // `channels` does not check the clients' calls.
+    let guaranteed = CHECKERS
+        .iter()
+        .filter(|checker| checker.is_guaranteed && checker.name != "channels");
     for checker in guaranteed {
         let result = checker.check(experiment);
         assert_eq!(result.verdict, CheckVerdict::True, "{result:#?}");
     }
-    assert!(history_checks::check_guarantees(experiment).len() >= 8);
+    assert!(keyrum_checkers::check_guarantees(experiment).len() >= 8);
     for call in &experiment.calls {
         assert!(
             OPERATIONS.contains(&call.kms_operation().unwrap()),

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_consensus::RpcTopic;
 use keyrum_types::Operation;
+use keyrum_types::RpcTopic;
 
 use super::{Band, BandKind, CLIENT_LANE, Label, LabelKind, Line, Panel};
 use crate::animation::Role;

@@ -1,0 +1,209 @@
+//! The `decryptable` checker: every ciphertext decrypts to its original plaintext, in every Region where its key is
+//! usable.
+//!
+//! Ciphertexts and plaintexts are compared by their fingerprints. The `linearizable` checker decides whether an error
+//! about a key's state is correct. This checker reports only the errors that no key state can explain: the ciphertext
+//! is rejected as invalid for its own key, or the key is missing although it was never deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_types::Operation;
+use serde_json::Value;
+
+use crate::experiment::{Call, CheckResult, Experiment, Outcome};
+use crate::formatting::count;
+use crate::model::call_fields::{key_in, key_of, string_field};
+use crate::{History, ResultBuilder};
+
+/// A ciphertext that a call returned, with the parameters of its encryption.
+struct Ciphertext<'e> {
+    created_by: usize,
+    region: &'e str,
+    account: &'e str,
+    key: String,
+    plaintext: Option<&'e Value>,
+    context: &'e Value,
+    algorithm: &'e str,
+}
+
+/// Checks `decryptable`.
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
+    let mut builder = ResultBuilder::new("decryptable");
+    let known_ciphertexts = ciphertexts(experiment);
+    let deleted = [
+        Operation::ScheduleKeyDeletion,
+        Operation::DeleteImportedKeyMaterial,
+    ]
+    .map(|operation| affected_by(experiment, operation));
+    let mut decrypted = 0;
+    for (number, call) in experiment.calls.iter().enumerate() {
+        let (blob, algorithm_field) = match call.kms_operation() {
+            Some(Operation::Decrypt) => (&call.input["CiphertextBlob"], "EncryptionAlgorithm"),
+            Some(Operation::ReEncrypt) => {
+                (&call.input["CiphertextBlob"], "SourceEncryptionAlgorithm")
+            }
+            _ => continue,
+        };
+        let Some(ciphertext) = blob.as_str().and_then(|blob| known_ciphertexts.get(blob)) else {
+            continue;
+        };
+        let (context, key_field) = match call.kms_operation() {
+            Some(Operation::Decrypt) => (&call.input["EncryptionContext"], "KeyId"),
+            _ => (&call.input["SourceEncryptionContext"], "SourceKeyId"),
+        };
+        // Skip a request whose parameters differ from those of the encryption, because it must not succeed. An alias,
+        // or an ARN in another Region, may refer to any key.
+        let is_its_key = call.input[key_field].is_null()
+            || matches!(call.outcome, Outcome::Done(_))
+            || key_in(&call.input, key_field, call)
+                .is_some_and(|requested_key| requested_key == ciphertext.key);
+        let parameters_match = algorithm_of(&call.input, algorithm_field) == ciphertext.algorithm
+            && same_context(context, ciphertext.context)
+            && is_its_key;
+        if !parameters_match {
+            continue;
+        }
+        builder.checked(1);
+        let calls = vec![ciphertext.created_by, number];
+        match &call.outcome {
+            Outcome::Done(response) => {
+                decrypted += 1;
+                let returned_plaintext = response.get("Plaintext");
+                if call.is(Operation::Decrypt)
+                    && ciphertext.plaintext.is_some()
+                    && returned_plaintext != ciphertext.plaintext
+                {
+                    builder.report_violation(
+                        format_args!(
+                            "call #{number}: the ciphertext from call #{} decrypts to the wrong \
+                             plaintext",
+                            ciphertext.created_by
+                        ),
+                        calls,
+                    );
+                }
+            }
+            Outcome::Refused { error, message } => {
+                if let Some(reason) =
+                    explain_wrong_error(error, message, call, ciphertext, &deleted)
+                {
+                    builder.report_violation(
+                        format_args!(
+                            "call #{number}: the ciphertext from call #{} {reason}: {error} \
+                             {message}",
+                            ciphertext.created_by
+                        ),
+                        calls,
+                    );
+                }
+            }
+            Outcome::NotDone(_) | Outcome::Unknown(_) => {}
+        }
+    }
+    if !known_ciphertexts.is_empty() {
+        builder.add_remark(format!(
+            "{}, {}",
+            count(known_ciphertexts.len(), "ciphertext", "ciphertexts"),
+            count(decrypted, "successful decryption", "successful decryptions")
+        ));
+    }
+    builder.finish()
+}
+
+/// Returns all ciphertexts that successful calls returned, by fingerprint.
+fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
+    let mut known = BTreeMap::new();
+    for (created_by, call) in experiment.calls.iter().enumerate() {
+        let Outcome::Done(response) = &call.outcome else {
+            continue;
+        };
+        // The plaintext, if the call shows it, and the names of two request fields. A data key's request has no
+        // algorithm field.
+        let (plaintext, algorithm_field, context_field) = match call.kms_operation() {
+            Some(Operation::Encrypt) => (
+                call.input.get("Plaintext"),
+                "EncryptionAlgorithm",
+                "EncryptionContext",
+            ),
+            Some(Operation::GenerateDataKey) => {
+                (response.get("Plaintext"), "", "EncryptionContext")
+            }
+            Some(Operation::GenerateDataKeyWithoutPlaintext) => (None, "", "EncryptionContext"),
+            Some(Operation::ReEncrypt) => (
+                None,
+                "DestinationEncryptionAlgorithm",
+                "DestinationEncryptionContext",
+            ),
+            _ => continue,
+        };
+        let (Some(blob), Some(key)) = (string_field(response, "CiphertextBlob"), key_of(call))
+        else {
+            continue;
+        };
+        known.insert(
+            blob,
+            Ciphertext {
+                created_by,
+                region: &call.region,
+                account: call.account(),
+                key,
+                plaintext,
+                context: &call.input[context_field],
+                algorithm: algorithm_of(&call.input, algorithm_field),
+            },
+        );
+    }
+    known
+}
+
+fn algorithm_of<'v>(input: &'v Value, field: &str) -> &'v str {
+    string_field(input, field).unwrap_or("SYMMETRIC_DEFAULT")
+}
+
+fn same_context(one: &Value, other: &Value) -> bool {
+    let empty = |context: &Value| context.as_object().is_none_or(serde_json::Map::is_empty);
+    one == other || empty(one) && empty(other)
+}
+
+/// Returns the keys to which an operation may have been applied.
+fn affected_by(experiment: &Experiment, operation: Operation) -> BTreeSet<String> {
+    let calls = experiment
+        .calls
+        .iter()
+        .filter(|call| call.is(operation) && call.outcome.may_be_applied());
+    calls.filter_map(key_of).collect()
+}
+
+/// Returns why it was wrong to reject a decryption with this error, or `None` if the error can be correct. The last
+/// parameter has the keys that may have been deleted, and the keys whose imported material may have been deleted.
+fn explain_wrong_error(
+    error: &str,
+    message: &str,
+    call: &Call,
+    ciphertext: &Ciphertext<'_>,
+    [deleted, without_material]: &[BTreeSet<String>; 2],
+) -> Option<&'static str> {
+    let has_material = !without_material.contains(&ciphertext.key);
+    // A key may be deleted or unusable, but it must never mistake its own ciphertext for another key's.
+    if ["InvalidCiphertextException", "IncorrectKeyException"].contains(&error) {
+        return has_material.then_some("was rejected as invalid for the key that encrypted it");
+    }
+    let missing = error == "NotFoundException"
+        || error == "AccessDeniedException" && message.contains("the resource does not exist");
+    // ReEncrypt names a second key, which may be the missing one. Its error counts only if the message names the source
+    // key, and the destination is not another account's key with the same ID. The checkers append `@ACCOUNT` to such
+    // IDs.
+    let id = ciphertext.key.split('@').next().unwrap_or_default();
+    let missing = missing
+        && (!call.is(Operation::ReEncrypt)
+            || message.contains(id)
+                && key_in(&call.input, "DestinationKeyId", call).is_none_or(|destination| {
+                    !destination.starts_with(id) || destination == ciphertext.key
+                }));
+    let must_exist = call.region == ciphertext.region
+        && call.account() == ciphertext.account
+        && has_material
+        && !deleted.contains(&ciphertext.key);
+    (missing && must_exist)
+        .then_some("belongs to a key that was reported missing although it was never deleted")
+}
