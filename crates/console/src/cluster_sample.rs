@@ -2,6 +2,7 @@
 
 use keyrum_control::ControlError;
 use keyrum_control::discovery::RunningCluster;
+use keyrum_control::host::ProcessState;
 use keyrum_control::status::{self, NodeReport};
 use keyrum_types::Region;
 use serde_json::{Value, json};
@@ -12,8 +13,6 @@ use serde_json::{Value, json};
 /// grows with the square of the number of Regions.
 pub(crate) struct ClusterSample {
     region_order: Vec<Region>,
-    /// The text with which the reports describe a running process.
-    running_label: String,
     reports: Vec<NodeReport>,
 }
 
@@ -21,7 +20,6 @@ impl ClusterSample {
     pub(crate) async fn of(cluster: &RunningCluster) -> Result<Self, ControlError> {
         Ok(Self {
             region_order: cluster.order.clone(),
-            running_label: cluster.running_label().to_owned(),
             reports: status::report(cluster).await?,
         })
     }
@@ -65,13 +63,11 @@ impl ClusterSample {
     /// Returns one node's JSON: its ID, the state of its process (`condition`), any problem (`trouble`) and `status`.
     fn node_json(&self, report: &NodeReport, status: Value) -> Value {
         // The process of a node that merely does not respond may still be alive, so the node is shown as running.
-        let is_running =
-            [&*self.running_label, status::NOT_RESPONDING].contains(&&*report.process_state);
+        let is_running = report.process_state.should_respond();
         let is_unresponsive = is_running && report.status.is_none();
-        let id = report.node.rsplit('/').next();
         let mut node = json!({
-            "id": id.and_then(|id| id.parse::<u64>().ok()),
-            "condition": if is_running { "running" } else { &report.process_state },
+            "id": report.node.id,
+            "condition": if is_running { &ProcessState::Running } else { &report.process_state },
             "trouble": report.problem.as_deref().or(is_unresponsive.then_some("the node does not respond")),
         });
         node["status"] = status;

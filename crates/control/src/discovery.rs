@@ -7,6 +7,7 @@
 
 pub mod client_environment;
 pub mod ephemeral;
+mod identities;
 pub mod leader;
 pub mod run_file;
 
@@ -23,6 +24,7 @@ use keyrum_types::Region;
 
 use crate::ControlError;
 use crate::admin_client::AdminClient;
+use crate::host::ProcessState;
 use crate::supervisor::protocol;
 use crate::supervisor::protocol::{ProcessInfo, Reply, Request, RequestHandler};
 use run_file::{ClusterAddresses, NodeAddresses, NotRunning, RegionAddresses, RunFile};
@@ -263,12 +265,12 @@ impl RunningCluster {
         self.is_single_process
     }
 
-    /// Returns the text with which status reports describe the process of a running node.
-    pub fn running_label(&self) -> &'static str {
+    /// Returns the state that reports show for a running node.
+    pub fn running_state(&self) -> ProcessState {
         if self.is_single_process {
-            "in one process"
+            ProcessState::InOneProcess
         } else {
-            "running"
+            ProcessState::Running
         }
     }
 
@@ -313,16 +315,12 @@ impl RunningCluster {
     pub async fn running_nodes(&self) -> Result<Vec<NodeName>, ControlError> {
         let processes = self.processes().await?;
         let names = self.nodes().into_iter().map(|(name, _)| name);
-        let is_running = |name: &NodeName| {
-            processes
-                .get(&name.to_string())
-                .is_none_or(ProcessInfo::is_running)
-        };
+        let is_running = |name: &NodeName| processes.get(name).is_none_or(ProcessInfo::is_running);
         Ok(names.filter(is_running).collect())
     }
 
-    /// Returns the nodes' processes by `REGION/ID`. Without a supervisor there are none.
-    pub async fn processes(&self) -> Result<BTreeMap<String, ProcessInfo>, ControlError> {
+    /// Returns the nodes' processes. Without a supervisor there are none.
+    pub async fn processes(&self) -> Result<BTreeMap<NodeName, ProcessInfo>, ControlError> {
         if self.has_reachable_supervisor()
             && let Reply::Processes(all) = self.request(Request::Processes).await?
         {

@@ -25,6 +25,7 @@ pub(crate) mod outage_default;
 mod plan;
 mod report;
 mod request;
+mod unknown_caller;
 mod unknown_key;
 
 pub use error::FaultError;

@@ -14,14 +14,13 @@ mod region;
 pub mod verify;
 
 use keyrum_server::history::LogEntry;
-use keyrum_types::{KeyId, LogIndex, Region};
+use keyrum_types::{KeyId, LogIndex, PrincipalError, Region};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::causal::{CausalLinks, DeliveryStatus, EntryRef, ReceivedLink, SentLink};
 pub use self::query::{
     Cursor, HistoryQuery, LIMIT_MAX, TimeBound, parse_alias, parse_key, parse_operation,
-    parse_principal,
 };
 use self::region::{HistorySource, RegionNodes};
 use crate::ControlError;
@@ -45,6 +44,9 @@ pub struct HistoryPage {
     pub end: Cursor,
     /// The part of each Region's history that was searched.
     pub regions: Vec<Coverage>,
+    /// Set if the query has no result and names a principal that does not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// An entry of a Region's history.
@@ -105,6 +107,29 @@ pub async fn page(
     if let Some(region) = &query.region {
         check_region(cluster, region)?;
     }
+    let (mut query, mut warning) = (query.clone(), None);
+    if let Some(name) = &mut query.principal
+        && (name.account().is_none() || query.cursor.is_none())
+        && let Some(identities) = cluster.identities().await
+    {
+        match identities.resolve_caller(name) {
+            Ok(full_name) => *name = full_name,
+            // The history also has the entries of deleted principals and undeclared roles.
+            Err(error @ PrincipalError::Unknown(..)) => warning = Some(error.to_string()),
+            Err(error) => return Err(ControlError::Invalid(error.to_string())),
+        }
+    }
+    let mut page = search(cluster, &query, progress).await?;
+    page.warning = warning.filter(|_| query.cursor.is_none() && page.entries.is_empty());
+    Ok(page)
+}
+
+/// Returns one page for a query that has been checked.
+async fn search(
+    cluster: &RunningCluster,
+    query: &HistoryQuery,
+    progress: IndexProgress<'_>,
+) -> Result<HistoryPage, ControlError> {
     let single_region = query.region.as_ref().filter(|_| !query.all_regions);
     let Some(region) = single_region else {
         return multi_region::page(cluster, query, progress).await;
@@ -147,6 +172,7 @@ pub async fn page(
         // A lagging node must not move the cursor backwards for a client that is following the history.
         end: cursor_at(range_start.max(nodes.last_index() + 1)),
         regions: vec![nodes.coverage()],
+        warning: None,
     })
 }
 

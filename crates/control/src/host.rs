@@ -8,12 +8,13 @@ pub mod child;
 mod freezer;
 pub mod in_process;
 mod power_loss;
+mod process_state;
 pub mod proxy;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use keyrum_consensus::{NodeStatus, RewindPoint};
 use keyrum_crypto::Unlock;
@@ -23,42 +24,9 @@ use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
 use keyrum_types::Region;
 
+pub use self::process_state::ProcessState;
 use crate::Failure;
 use crate::admin_client::AdminClient;
-
-/// The state of a node's process.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProcessState {
-    /// The node is running.
-    Running,
-    /// The node is paused.
-    Paused,
-    /// The node was killed.
-    Killed,
-    /// The node was shut down gracefully, or has not been started.
-    Stopped,
-    /// The node exited on its own, with this status.
-    Exited(ExitStatus),
-}
-
-impl ProcessState {
-    /// Returns whether the node is running or paused.
-    pub fn is_up(&self) -> bool {
-        matches!(self, Self::Running | Self::Paused)
-    }
-}
-
-impl fmt::Display for ProcessState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Running => f.write_str("running"),
-            Self::Paused => f.write_str("paused"),
-            Self::Killed => f.write_str("killed"),
-            Self::Stopped => f.write_str("stopped"),
-            Self::Exited(status) => write!(f, "ended ({status})"),
-        }
-    }
-}
 
 /// A consistent cut of all Regions, to which running nodes can return.
 pub type RewindPoints = BTreeMap<Region, RewindPoint>;

@@ -13,6 +13,7 @@ pub mod clock;
 pub mod controller;
 pub mod discovery;
 mod error;
+pub mod explain;
 pub mod faults;
 pub mod history;
 pub mod host;

@@ -19,22 +19,20 @@ use crate::ControlError;
 use crate::admin_client::AdminClient;
 use crate::discovery::RunningCluster;
 use crate::discovery::run_file::NodeAddresses;
+use crate::host::ProcessState;
 use crate::supervisor::protocol::ProcessInfo;
 
 /// The largest clock skew between two hosts that is not reported.
 const CLOCK_SKEW_MAX: Duration = Duration::from_millis(CLOCK_SKEW_MAX_MS);
 
-/// The value of [`NodeReport::process_state`] for a standalone node that does not respond.
-pub const NOT_RESPONDING: &str = "silent";
-
 /// The state of one node's process, and the status that the node reports.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The node, as `REGION/ID`.
-    pub node: String,
+    pub node: NodeName,
     /// The state of the node's process, such as `running` or `killed`.
     #[serde(rename = "process")]
-    pub process_state: String,
+    pub process_state: ProcessState,
     /// A problem with the node, such as the error with which it exited.
     #[serde(rename = "said")]
     pub problem: Option<String>,
@@ -55,7 +53,7 @@ pub struct NodeReport {
 impl NodeReport {
     /// Returns the name of the node's Region.
     pub fn region(&self) -> &str {
-        self.node.split('/').next().unwrap_or_default()
+        self.node.region.as_str()
     }
 }
 
@@ -64,7 +62,7 @@ pub async fn report(cluster: &RunningCluster) -> Result<Vec<NodeReport>, Control
     let (processes, world) = (cluster.processes().await?, World::real());
     // Query the nodes concurrently, so that the timeouts of unreachable hosts do not add up.
     let reports = cluster.nodes().into_iter().map(|(name, addresses)| {
-        let process_info = processes.get(&name.to_string());
+        let process_info = processes.get(&name);
         report_node(&world, cluster, name, addresses, process_info)
     });
     Ok(join_all(reports).await)
@@ -77,11 +75,7 @@ pub async fn best_node(cluster: &RunningCluster, region: &Region) -> Option<(Nod
     let processes = processes.unwrap_or_default();
     let mut nodes = cluster.nodes_of(region);
     // Skip paused nodes, because requests to them would only time out.
-    nodes.retain(|node| {
-        processes
-            .get(&node.to_string())
-            .is_none_or(ProcessInfo::is_running)
-    });
+    nodes.retain(|node| processes.get(node).is_none_or(ProcessInfo::is_running));
     let world = &world;
     let ranked = nodes.into_iter().map(|name| async move {
         let status = cluster.admin(world, &name)?.status().await.ok()?;
@@ -112,8 +106,8 @@ async fn report_node(
     let is_running = process_info.is_none_or(ProcessInfo::is_running);
     let process_state = process_info
         .filter(|_| !is_running)
-        .map(|info| &*info.condition);
-    let mut process_state = process_state.unwrap_or(cluster.running_label());
+        .map(|info| info.condition.clone());
+    let mut process_state = process_state.unwrap_or(cluster.running_state());
     let mut pid = process_info.map_or(Some(addresses.pid), |info| info.pid);
     let mut problem = process_info.and_then(|process_info| process_info.last_error.clone());
     // The supervisor already has the status of a node that runs in its own process. Other running nodes are queried.
@@ -124,7 +118,7 @@ async fn report_node(
         match AdminClient::for_node(world, addresses).status().await {
             Ok(reported) => status = Some(reported),
             Err(error) if cluster.is_standalone() => {
-                process_state = NOT_RESPONDING;
+                process_state = ProcessState::Silent;
                 problem = Some(error.to_string());
             }
             Err(_) => {}
@@ -157,8 +151,8 @@ async fn report_node(
         problem = Some(warning);
     }
     NodeReport {
-        node: name.to_string(),
-        process_state: process_state.to_owned(),
+        node: name,
+        process_state,
         problem,
         pid,
         api: addresses.api.clone(),
@@ -189,6 +183,32 @@ fn clock_skew_warning(node_time: UnixMillis, local_time: UnixMillis) -> Option<S
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Catches a change to the released JSON of `keyrum cluster status`, and a failure to read another version's.
+    #[test]
+    fn reports_keep_their_json() {
+        for (text, state) in [
+            ("running", ProcessState::Running),
+            ("paused", ProcessState::Paused),
+            ("killed", ProcessState::Killed),
+            ("stopped", ProcessState::Stopped),
+            (
+                "ended (signal: 9 (SIGKILL))",
+                ProcessState::Exited("signal: 9 (SIGKILL)".to_owned()),
+            ),
+            ("in one process", ProcessState::InOneProcess),
+            ("silent", ProcessState::Silent),
+            ("draining", ProcessState::Unknown("draining".to_owned())),
+        ] {
+            let json = serde_json::json!({
+                "node": "us-east-1/12", "process": text, "said": null, "pid": 7,
+                "api": "a", "peer": "p", "admin": "m", "data": "d", "status": null,
+            });
+            let report = NodeReport::deserialize(&json).unwrap();
+            assert_eq!(report.process_state, state);
+            assert_eq!(serde_json::json!(report), json);
+        }
+    }
 
     /// Catches an unreported clock skew that makes a node reject requests, and a small skew from a slow response that
     /// is reported.

@@ -158,7 +158,7 @@ pub(crate) enum CliCommand {
     Clock(Clock),
     /// Manage accounts, users, roles and access keys
     ///
-    /// A NAME is an account (111122223333), a user (111122223333:user/ada), a role (111122223333:role/ops) or an ARN.
+    /// A NAME is an account ID, or a user or role, such as ops, role/ops, 111122223333:role/ops or an ARN.
     #[command(after_help = "Examples:
   # Create the identities in a file, and list them
   keyrum identity apply cluster-config/identities.toml
@@ -396,7 +396,7 @@ pub(crate) enum Identity {
     },
     /// Print an account, user or role as JSON, including its policies
     Show {
-        /// Account, user or role, such as 111122223333, 111122223333:user/ada or an ARN
+        /// Account, user or role, such as 111122223333, ada, user/ada, 111122223333:user/ada or an ARN
         name: String,
         #[command(flatten)]
         cluster: ClusterSelector,
@@ -413,14 +413,14 @@ pub(crate) enum Identity {
     /// The identity's access keys and sessions stop working. An identity that you create later with the same name is a
     /// different principal, so policies and grants that named the deleted identity do not apply to it.
     Delete {
-        /// Account, user or role, such as 111122223333, 111122223333:user/ada or an ARN
+        /// Account, user or role, such as 111122223333, ada, user/ada, 111122223333:user/ada or an ARN
         name: String,
         #[command(flatten)]
         cluster: ClusterSelector,
     },
     /// Create an access key for a user or an account's root user, and print its secret once
     CreateAccessKey {
-        /// Account or user, such as 111122223333, 111122223333:user/ada or an ARN
+        /// Account or user, such as 111122223333, ada, user/ada, 111122223333:user/ada or an ARN
         name: String,
         #[command(flatten)]
         cluster: ClusterSelector,
@@ -453,7 +453,7 @@ pub(crate) enum Identity {
     },
     /// Attach a policy to a user or role, replacing any policy with the same name
     PutPolicy {
-        /// User or role, such as 111122223333:user/ada, 111122223333:role/ops or an ARN
+        /// User or role, such as ops, role/ops, 111122223333:role/ops or an ARN
         name: String,
         /// Name of the policy
         policy: String,
@@ -464,7 +464,7 @@ pub(crate) enum Identity {
     },
     /// Remove a policy from a user or role
     DeletePolicy {
-        /// User or role, such as 111122223333:user/ada, 111122223333:role/ops or an ARN
+        /// User or role, such as ops, role/ops, 111122223333:role/ops or an ARN
         name: String,
         /// Name of the policy
         policy: String,

@@ -28,7 +28,6 @@
 //! - Node certificates do not expire unless `--days` is passed, so a stolen private key never expires either. An
 //!   unnoticed expiry would stop a healthy cluster, and a host with a wrong clock would lose contact with its peers.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -231,30 +230,22 @@ impl ClusterCerts {
         admin.expect("the data directory records every node that this command contacts")
     }
 
-    /// Returns the condition of each node's process, such as "running" or "paused", by `REGION/ID`. The map is empty if
-    /// no supervisor (`keyrum cluster up` or `keyrum dev`) responds.
-    async fn process_conditions(&self) -> BTreeMap<String, String> {
-        let Ok(cluster) = RunningCluster::supervised(self.data_dir.root()) else {
-            return BTreeMap::new();
-        };
-        let processes = cluster.processes().await.unwrap_or_default().into_iter();
-        processes
-            .map(|(node, process)| (node, process.condition))
-            .collect()
+    /// Returns the state of a node's process, or `None` if no supervisor (`keyrum cluster up` or `keyrum dev`) responds.
+    async fn process_state(&self, node: &NodeName) -> Option<ProcessState> {
+        let cluster = RunningCluster::supervised(self.data_dir.root()).ok()?;
+        Some(cluster.processes().await.ok()?.remove(node)?.condition)
     }
 
     /// Has a node reload its certificate files, and returns the credentials that it then uses or the reason why they
     /// are unknown.
     async fn probe(&self, node: &NodeName) -> TlsProbe {
-        let conditions = self.process_conditions().await;
-        let condition = conditions.get(&node.to_string()).map(String::as_str);
-        let paused = ProcessState::Paused.to_string();
-        match condition {
-            Some(condition) if condition == paused => return TlsProbe::Unresponsive(paused),
-            Some(condition) if condition != ProcessState::Running.to_string() => {
-                return TlsProbe::Stopped(condition.to_owned());
+        let condition = self.process_state(node).await;
+        match &condition {
+            None | Some(ProcessState::Running) => {}
+            Some(paused @ ProcessState::Paused) => {
+                return TlsProbe::Unresponsive(paused.to_string());
             }
-            _ => {}
+            Some(down) => return TlsProbe::Stopped(down.to_string()),
         }
         let admin = self.admin(node);
         match admin.reload_certificates().await {
@@ -341,7 +332,9 @@ impl ClusterCerts {
                     remaining.push(node.to_string());
                     continue;
                 }
-                TlsProbe::Unresponsive(condition) => condition == ProcessState::Paused.to_string(),
+                TlsProbe::Unresponsive(_) => {
+                    self.process_state(node).await == Some(ProcessState::Paused)
+                }
                 _ => false,
             };
             let certificate = renew(node).await?;

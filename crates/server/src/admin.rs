@@ -66,7 +66,6 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-pub(crate) use identities::parse_name;
 pub use identities::{IdentitiesForm, IdentityFileError};
 pub use recovery::{Chunk, RecoveryRequest, recovery_body, recovery_record};
 

@@ -18,7 +18,7 @@ pub(super) fn duration(ms: u64) -> String {
 
 /// Describes the parts of one fault on one line. Each part is a holder, such as a node, and its description. Holders
 /// with the same description are listed together, and a Region's name stands for all of its `nodes`.
-pub(super) fn parts(parts: impl Iterator<Item = (String, String)>, nodes: &[String]) -> String {
+pub(super) fn parts(parts: impl Iterator<Item = (String, String)>, nodes: &[NodeName]) -> String {
     let mut groups: Vec<(Vec<String>, String)> = Vec::new();
     for (holder, description) in parts {
         match groups.iter_mut().find(|(_, other)| *other == description) {
@@ -28,11 +28,18 @@ pub(super) fn parts(parts: impl Iterator<Item = (String, String)>, nodes: &[Stri
     }
     let describe_group = |(holders, description): &(Vec<String>, String)| {
         let mut names = Vec::from_iter(holders.iter().map(|holder| {
-            let region = holder.split('/').next().unwrap_or(holder);
-            let is_in_region = |node: &&String| node.split('/').next() == Some(region);
-            let in_region = Vec::from_iter(nodes.iter().filter(is_in_region));
-            if in_region.len() > 1 && in_region.iter().all(|node| holders.contains(node)) {
-                region
+            let Some(NodeName { region, .. }) =
+                nodes.iter().find(|node| node.to_string() == *holder)
+            else {
+                return holder.as_str();
+            };
+            let in_region = Vec::from_iter(nodes.iter().filter(|node| node.region == *region));
+            if in_region.len() > 1
+                && in_region
+                    .iter()
+                    .all(|node| holders.contains(&node.to_string()))
+            {
+                region.as_str()
             } else {
                 holder.as_str()
             }

@@ -18,13 +18,13 @@ use keyrum_runtime::World;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
-use super::describe;
 use super::error::FaultError;
 use super::injector::FaultInjector;
 use super::key_stores::MockStore;
 use super::plan::{self, AffectedLinks};
 use super::request::{FaultAction, FaultRequest, FaultSpec};
 use super::unknown_key;
+use super::{describe, unknown_caller};
 use crate::ControlError;
 use crate::discovery::leader::{OrLeader, leader};
 use crate::supervisor::protocol::{ApiFaultRequest, Corruption, Request};
@@ -63,7 +63,14 @@ pub async fn inject(
     {
         *kms_only = injector.outage_default().await?;
     }
-    let warning = unknown_key::warning(injector, &request.spec).await;
+    let warnings = [
+        unknown_key::warning(injector, &request.spec).await,
+        unknown_caller::warning(&injector.cluster, &request.spec).await?,
+    ];
+    let warning = warnings
+        .into_iter()
+        .flatten()
+        .reduce(|first, second| format!("{first}; {second}"));
     let injected = execute(injector, request).await?;
     Ok(InjectionResult {
         warning,
@@ -184,7 +191,7 @@ impl Injection<'_> {
 
     /// Describes the parts of a fault on nodes.
     fn describe(&self, parts: &[(NodeName, Fault)]) -> String {
-        let nodes = Vec::from_iter(self.injector.nodes.keys().map(NodeName::to_string));
+        let nodes = Vec::from_iter(self.injector.nodes.keys().cloned());
         let parts = parts
             .iter()
             .map(|(node, fault)| (node.to_string(), fault.describe()));
@@ -216,7 +223,7 @@ impl Injection<'_> {
             // A node that is down gets its part from the rule when it starts.
             let processes = injector.cluster.processes().await?;
             parts_now.retain(|(node, _)| {
-                let process = processes.get(&node.to_string());
+                let process = processes.get(node);
                 process.is_none_or(|process| process.pid.is_some())
             });
         }

@@ -19,6 +19,7 @@ use super::error::FaultError;
 use super::injector::{FaultInjector, rejection};
 use super::key_stores::StoreFault;
 use crate::ControlError;
+use crate::host::ProcessState;
 use crate::supervisor::protocol::{ApiFaultRequest, HealReport, Reply, Request};
 
 /// The active faults, and the state of each node.
@@ -97,9 +98,9 @@ impl FaultReport {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeFaults {
     /// The node, as `REGION/ID`.
-    pub node: String,
+    pub node: NodeName,
     /// The state of the node's process, such as `running` or `killed`.
-    pub process: String,
+    pub process: ProcessState,
     /// Whether the node is neither paused nor down.
     pub running: bool,
     /// Whether the node responded to the request for its faults.
@@ -220,13 +221,11 @@ pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError>
         if let Some(error) = rejection(&listed) {
             return Err(ControlError::conflict(error));
         }
-        let process = processes.get(&node.to_string());
+        let process = processes.get(&node);
         let down = process.filter(|process| !process.is_running());
         nodes.push(NodeFaults {
-            node: node.to_string(),
-            process: down
-                .map_or(injector.cluster.running_label(), |p| &p.condition)
-                .to_owned(),
+            node: node.clone(),
+            process: down.map_or(injector.cluster.running_state(), |p| p.condition.clone()),
             running: down.is_none(),
             responds: listed.is_ok(),
             kills: process.map_or(0, |process| process.kills),
@@ -320,7 +319,7 @@ async fn clear_on_nodes(
     // A node without a process has lost its faults, so failing to reach it is not an error.
     let is_down = |node: &NodeName| {
         processes
-            .get(&node.to_string())
+            .get(node)
             .is_some_and(|process| process.pid.is_none())
     };
     for (node, cleared) in injector.clear(number).await {

@@ -98,6 +98,7 @@ pub(super) async fn page(
         next,
         end,
         regions: coverages,
+        warning: None,
     })
 }
 

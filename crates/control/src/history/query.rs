@@ -10,7 +10,7 @@ use keyrum_endpoint::api_faults::operation_named;
 use keyrum_server::sts::percent_encode;
 use keyrum_state::Command;
 use keyrum_store::IndexRange;
-use keyrum_types::{AccountId, AliasName, KeyId, LogIndex, Region};
+use keyrum_types::{AliasName, KeyId, LogIndex, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
 
 use crate::ControlError;
@@ -38,7 +38,7 @@ pub struct HistoryQuery {
     /// Selects only the events of this alias.
     pub alias: Option<AliasName>,
     /// Selects only the entries of this caller.
-    pub principal: Option<String>,
+    pub principal: Option<PrincipalName>,
     /// Selects only the entries of this operation.
     pub operation: Option<String>,
     /// Selects only the entries at or after this time.
@@ -99,7 +99,13 @@ impl HistoryQuery {
             }
             "key_id" => self.key_id = Some(parse_key(value)?),
             "alias" => self.alias = Some(parse_alias(value)?),
-            "principal" => self.principal = Some(parse_principal(value)?),
+            "principal" => {
+                self.principal = Some(
+                    value
+                        .parse::<PrincipalName>()
+                        .map_err(|error| error.to_string())?,
+                )
+            }
             "operation" => self.operation = Some(parse_operation(value)?),
             "since" => self.since = Some(value.parse()?),
             "until" => self.until = Some(value.parse()?),
@@ -145,7 +151,7 @@ impl HistoryQuery {
             ("region", text(self.region.as_ref())),
             ("key_id", text(self.key_id.as_ref())),
             ("alias", text(self.alias.as_ref())),
-            ("principal", self.principal.clone()),
+            ("principal", text(self.principal.as_ref())),
             ("operation", self.operation.clone()),
             ("since", text(self.since.as_ref())),
             ("until", text(self.until.as_ref())),
@@ -204,7 +210,7 @@ impl HistoryQuery {
         HistoryFilter {
             key_id: self.key_id,
             alias: self.alias.clone(),
-            principal: self.principal.clone(),
+            principal: self.principal.as_ref().map(ToString::to_string),
             operation: self.operation.clone(),
             since_ms: self.since.map(resolve),
             until_ms: self.until.map(resolve),
@@ -392,25 +398,6 @@ pub fn parse_alias(text: &str) -> Result<AliasName, String> {
     AliasName::new(&format!("alias/{}", name.unwrap_or(text))).map_err(|error| error.to_string())
 }
 
-/// Checks that `text` is a valid caller filter (an ARN, account, user or role), and returns it unchanged.
-pub fn parse_principal(text: &str) -> Result<String, String> {
-    // Reduce `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE` to `ACCOUNT:RESOURCE`.
-    let name = text
-        .strip_prefix("arn:")
-        .and_then(|rest| rest.splitn(4, ':').nth(3))
-        .unwrap_or(text);
-    let (account, resource) = name.split_once(':').unwrap_or((name, "root"));
-    if account.parse::<AccountId>().is_ok() && (resource == "root" || resource.contains('/')) {
-        Ok(text.to_owned())
-    } else {
-        Err(
-            "expected an ARN, an account (111122223333), a user (111122223333:user/ada) or a role \
-                      (111122223333:role/ops)"
-                .to_owned(),
-        )
-    }
-}
-
 /// Returns the name under which the history records an operation.
 pub fn parse_operation(text: &str) -> Result<String, String> {
     let plain = text.strip_prefix("kms:").unwrap_or(text).replace('-', "");
@@ -467,10 +454,10 @@ mod tests {
     #[test]
     fn a_query_round_trips_through_its_url() {
         let url = "region=us-east-1&key_id=mrk-00000000000000000000000000000001&alias=a/b&since=5m&until=2026-03-01\
-                   &principal=111122223333:user/a%2Bb%26c&operation=create-key&all_regions=true&order=oldest&limit=7\
+                   &principal=111122223333:user/a%2Bb%3Dc&operation=create-key&all_regions=true&order=oldest&limit=7\
                    &cursor=eu-west-1.4_us-east-1.9.1772366400000";
         let query = HistoryQuery::from_pairs(form_pairs(url)).unwrap();
-        assert_eq!(query.principal.as_deref(), Some("111122223333:user/a+b&c"));
+        assert_eq!(query.principal, "111122223333:user/a+b=c".parse().ok());
         assert_eq!(query.operation.as_deref(), Some("CreateKey"));
         let again = HistoryQuery::from_pairs(form_pairs(&query.to_url_query())).unwrap();
         assert_eq!(format!("{again:?}"), format!("{query:?}"));

@@ -42,7 +42,7 @@ pub async fn compare(
             .as_ref()
             .filter(|status| status.leads_quorum() && status.version.is_some());
         let Some(leader) = leader else { continue };
-        let node = report.node.parse()?;
+        let node = report.node.clone();
         reconciler.regions.extend(
             cluster
                 .admin(&World::real(), &node)

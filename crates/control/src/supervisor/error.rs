@@ -128,7 +128,7 @@ pub enum SupervisorError {
     #[error("node {node} exited ({status}){message}")]
     Exited {
         node: NodeName,
-        status: std::process::ExitStatus,
+        status: String,
         message: String,
     },
     #[error("node {node} did not respond within {} s of starting; see {}", START_TIMEOUT.as_secs(), output.display())]

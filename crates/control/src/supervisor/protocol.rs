@@ -19,12 +19,15 @@ use keyrum_endpoint::api_faults::{
     ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList,
 };
 use keyrum_node::data::CancelFlag;
+use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
 use keyrum_types::{Region, hex};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
+
+use crate::host::ProcessState;
 
 /// The maximum length of the socket's path, in bytes. The system's limit is 107 on Linux and 103 on macOS.
 const SOCKET_PATH_BYTES_MAX: usize = 100;
@@ -251,11 +254,11 @@ pub struct HealReport {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ProcessInfo {
     /// The node, as `REGION/ID`.
-    pub node: String,
+    pub node: NodeName,
     /// The process ID, or `None` while the node is down.
     pub pid: Option<u32>,
-    /// The process's state: `running`, `paused`, `killed`, `stopped`, or `ended` with the exit status.
-    pub condition: String,
+    /// Whether the process is running, paused or down.
+    pub condition: ProcessState,
     /// The error with which the node exited or failed to start.
     #[serde(default)]
     #[serde(rename = "said")]
@@ -274,7 +277,7 @@ pub struct ProcessInfo {
 impl ProcessInfo {
     /// Returns whether the node is neither paused nor down.
     pub fn is_running(&self) -> bool {
-        self.condition == "running"
+        self.condition == ProcessState::Running
     }
 }
 

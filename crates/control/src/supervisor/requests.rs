@@ -343,7 +343,10 @@ impl Supervisor {
                 state => state,
             };
             let healed = match previous {
-                ProcessState::Running => continue,
+                ProcessState::Running
+                | ProcessState::InOneProcess
+                | ProcessState::Silent
+                | ProcessState::Unknown(_) => continue,
                 ProcessState::Paused => slot.resume(),
                 ProcessState::Killed | ProcessState::Stopped | ProcessState::Exited(_) => {
                     slot.restart().await

@@ -52,7 +52,7 @@ impl NodeSlot {
     /// once.
     pub(super) fn poll_exit(&mut self) -> Option<ExitStatus> {
         let status = self.node.poll_exit()?;
-        self.state = ProcessState::Exited(status);
+        self.state = ProcessState::Exited(status.to_string());
         // The node's own message is no evidence, because it cannot be written to a full disk.
         self.awaits_space = status.code().is_some() && !has_free_space(&self.dir);
         Some(status)
@@ -85,9 +85,9 @@ impl NodeSlot {
     pub(super) fn process_info(&mut self) -> ProcessInfo {
         self.poll_exit();
         ProcessInfo {
-            node: self.name.to_string(),
+            node: self.name.clone(),
             pid: self.node.pid(),
-            condition: self.state.to_string(),
+            condition: self.state.clone(),
             last_error: self.node.last_error(),
             kills: self.kills,
             pauses: self.pauses,

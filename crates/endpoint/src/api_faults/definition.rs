@@ -3,17 +3,19 @@
 //! A fault can inject only an error that AWS can return for the operation.
 
 use std::collections::BTreeSet;
+use std::str::FromStr;
 
 use keyrum_server::ApiError;
 use keyrum_server::http::Breakage;
 use keyrum_server::protocol::model::{Model, OperationModel};
-use keyrum_types::{Arn, KeyId, Region};
+use keyrum_types::{Arn, KeyId, PrincipalName, Region, similar_names};
 use serde::{Deserialize, Serialize};
 
 use super::{ApiOperation, InjectedError, KeyAndCallerNames, messages};
 
 /// The maximum delay, in milliseconds. It far exceeds any client's timeout.
 const SLOW_MS_MAX: u64 = 300_000;
+const INVALID_DELAY: &str = "the response delay must be above 0 and at most 5 minutes";
 
 /// What a fault does to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +31,33 @@ pub enum ApiFaultEffect {
     Reset,
     /// Sends half of the real response, and then closes the connection. The request is always executed.
     Truncate,
+}
+
+impl FromStr for ApiFaultEffect {
+    type Err = InvalidApiFault;
+
+    fn from_str(text: &str) -> Result<Self, InvalidApiFault> {
+        match text.split_once('=') {
+            Some(("slow", delay)) => {
+                let delay = humantime::parse_duration(delay)
+                    .or_else(|error| invalid(format!("invalid duration: {error}")))?;
+                match u64::try_from(delay.as_millis()) {
+                    Ok(ms @ 1..=SLOW_MS_MAX) => Ok(Self::SlowMs(ms)),
+                    _ => invalid(INVALID_DELAY),
+                }
+            }
+            None if text == "reset" => Ok(Self::Reset),
+            None if text == "truncate" => Ok(Self::Truncate),
+            None if text == "silence" => Ok(Self::Silence),
+            None if text.ends_with("Exception") || text.starts_with(char::is_uppercase) => {
+                Ok(Self::Error(text.to_owned()))
+            }
+            _ => invalid(
+                "expected an error name (such as ThrottlingException), silence, reset, truncate, or slow=DURATION \
+                 (such as slow=300ms)",
+            ),
+        }
+    }
 }
 
 /// An API fault: an effect, and the filters that select the requests that it applies to.
@@ -50,7 +79,7 @@ pub struct ApiFault {
     /// The key to match: its id, ARN, alias or alias ARN.
     #[serde(default)]
     pub key: Option<String>,
-    /// The caller to match: an ARN, an account or an access key id.
+    /// The caller to match: a [`PrincipalName`] or an access key ID.
     #[serde(default)]
     pub caller: Option<String>,
     /// The fraction of matching requests to affect, above 0 and at most 1.
@@ -171,7 +200,7 @@ impl ApiFault {
         if let ApiFaultEffect::SlowMs(by_ms) = self.answer
             && !(1..=SLOW_MS_MAX).contains(&by_ms)
         {
-            return invalid("the response delay must be above 0 and at most 5 minutes");
+            return invalid(INVALID_DELAY);
         }
         if let Some(key) = &self.key
             && !is_key_identifier(key)
@@ -263,24 +292,15 @@ impl ApiFault {
             let filter = filter.as_ref();
             filter.is_none_or(|filter| names.contains(filter))
         };
-        let caller_has_role =
-            |role: &String| names.callers.iter().any(|arn| is_session_of(arn, role));
+        let selects_caller = |filter: &String| {
+            let name = filter.parse::<PrincipalName>().ok();
+            name.zip(names.callers.first())
+                .is_some_and(|(name, arn)| name.matches(arn))
+        };
         is_allowed_by(&self.key, &names.keys)
             && (is_allowed_by(&self.caller, &names.callers)
-                || self.caller.as_ref().is_some_and(caller_has_role))
+                || self.caller.as_ref().is_some_and(selects_caller))
     }
-}
-
-/// Returns whether `caller` is the ARN of a session of the role with this ARN. A session's ARN omits the role's path.
-fn is_session_of(caller: &str, role: &str) -> bool {
-    let session_prefix = role.split_once(":role/").map(|(account, path)| {
-        let name = path.rsplit('/').next().unwrap_or(path);
-        format!(
-            "{}:assumed-role/{name}/",
-            account.replacen(":iam:", ":sts:", 1)
-        )
-    });
-    session_prefix.is_some_and(|prefix| caller.starts_with(&prefix))
 }
 
 impl ApiFaultEffect {
@@ -340,17 +360,7 @@ fn is_key_identifier(text: &str) -> bool {
 
 /// Returns a hint to append to the error for an unknown name. The hint suggests similar known names, if there are any.
 fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
-    let normalize = |name: &str| {
-        let name = name.to_ascii_lowercase();
-        let name = name.trim_end_matches("exception").trim_end_matches("error");
-        name.replace(['-', '_'], "")
-    };
-    let normalized = normalize(name);
-    let mut known: Vec<_> = known
-        .filter(|known| !normalized.is_empty() && normalize(known).contains(&normalized))
-        .collect();
-    known.sort_unstable();
-    known.dedup();
+    let known = similar_names(name, known);
     if known.is_empty() {
         "; the AWS KMS API Reference lists them".to_owned()
     } else {

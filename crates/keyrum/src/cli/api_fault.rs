@@ -4,14 +4,14 @@ use clap::Args;
 use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_types::Region;
 
-use super::fault::{CommonFaultArgs, parse_delay, parse_share, to_millis};
+use super::fault::{CommonFaultArgs, parse_share};
 use super::headings::FILTERS;
 
 #[derive(Debug, Args)]
 pub(crate) struct ApiFaultArgs {
     /// Response to inject: the name of an API error such as ThrottlingException, `silence` for no response, `reset`
     /// for a connection reset, `truncate` for half of the response, or `slow=DURATION` to delay the normal response
-    #[arg(value_parser = parse_effect, value_name = "ERROR|silence|reset|truncate|slow=DURATION")]
+    #[arg(value_name = "ERROR|silence|reset|truncate|slow=DURATION")]
     pub(crate) effect: ApiFaultEffect,
     /// Operations to affect, such as Decrypt or AssumeRole, or 'kms:*', 'sts:*' or 'iam:*' [default: all KMS operations
     /// that can return this response]
@@ -26,7 +26,8 @@ pub(crate) struct ApiFaultArgs {
     /// Affect only requests for this key, given by ID, ARN or alias
     #[arg(long, help_heading = FILTERS)]
     pub(crate) key: Option<String>,
-    /// Affect only requests from this caller, given by ARN, account or access key ID
+    /// Affect only requests from this caller: app, role/app, 111122223333:role/app, an ARN, an account ID, a service or
+    /// an access key ID
     #[arg(long, help_heading = FILTERS)]
     pub(crate) caller: Option<String>,
     /// Affect only requests to this Region
@@ -41,18 +42,4 @@ pub(crate) struct ApiFaultArgs {
     pub(crate) seed: Option<u64>,
     #[command(flatten)]
     pub(crate) common: CommonFaultArgs,
-}
-
-fn parse_effect(text: &str) -> Result<ApiFaultEffect, String> {
-    match text.split_once('=') {
-        Some(("slow", delay)) => parse_delay(delay).map(to_millis).map(ApiFaultEffect::SlowMs),
-        None if text == "reset" => Ok(ApiFaultEffect::Reset),
-        None if text == "truncate" => Ok(ApiFaultEffect::Truncate),
-        None if text == "silence" => Ok(ApiFaultEffect::Silence),
-        None if text.ends_with("Exception") || text.starts_with(|first: char| first.is_uppercase()) => {
-            Ok(ApiFaultEffect::Error(text.to_owned()))
-        }
-        _ => Err("expected an error name (such as ThrottlingException), silence, reset, truncate, or slow=DURATION (such as \
-                  slow=300ms)".to_owned()),
-    }
 }

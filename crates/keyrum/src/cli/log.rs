@@ -3,10 +3,8 @@
 use std::num::NonZeroUsize;
 
 use clap::{Args, Subcommand};
-use keyrum_control::history::{
-    TimeBound, parse_alias, parse_key, parse_operation, parse_principal,
-};
-use keyrum_types::{AliasName, KeyId, Region};
+use keyrum_control::history::{TimeBound, parse_alias, parse_key, parse_operation};
+use keyrum_types::{AliasName, KeyId, PrincipalName, Region};
 
 use super::ClusterSelector;
 use super::headings::FILTERS;
@@ -54,9 +52,9 @@ pub(crate) struct LogShow {
     /// Show only the events that create, move or delete this alias
     #[arg(long, value_name = "NAME", value_parser = parse_alias, help_heading = FILTERS)]
     pub(crate) alias: Option<AliasName>,
-    /// Show only this caller's entries: an ARN, an account ID, ACCOUNT:user/NAME or ACCOUNT:role/NAME
-    #[arg(long, value_name = "NAME", value_parser = parse_principal, help_heading = FILTERS)]
-    pub(crate) principal: Option<String>,
+    /// Show only this caller's entries: app, role/app, 111122223333:role/app, an ARN, an account ID or a service
+    #[arg(long, value_name = "NAME", help_heading = FILTERS)]
+    pub(crate) principal: Option<PrincipalName>,
     /// Show only the entries of this operation, such as PutKeyPolicy
     #[arg(long, value_name = "NAME", value_parser = parse_operation, help_heading = FILTERS)]
     pub(crate) operation: Option<String>,

@@ -16,13 +16,16 @@ pub(crate) enum Policy {
     #[command(after_help = "Examples:
   # Check whether a user may decrypt with a key, given an encryption context
   keyrum policy explain 111122223333:user/ada Decrypt alias/app --region us-east-1 \\
-    --encryption-context tenant=a")]
+    --encryption-context tenant=a
+
+  # Fail a script unless a role may encrypt with a key
+  keyrum policy explain role/app Encrypt alias/app --region us-east-1 --check")]
     Explain(Explain),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Caller to check: 111122223333, 111122223333:user/ada, 111122223333:role/ops, an ARN, or a service such as
+    /// Caller to check: app, role/app, user/ada, 111122223333:role/app, an ARN, an account ID, or a service such as
     /// sns.amazonaws.com
     pub(crate) principal: String,
     /// KMS operation to check, such as Encrypt
@@ -47,6 +50,9 @@ pub(crate) struct Explain {
     /// Additional request parameters as a JSON object, such as '{"GrantTokens": ["..."]}'
     #[arg(long, value_name = "JSON", value_parser = parse_json_object)]
     pub(crate) request: Option<Map<String, Value>>,
+    /// Exit with status 1 if the request is denied or cannot be decided
+    #[arg(long)]
+    pub(crate) check: bool,
     #[command(flatten)]
     pub(crate) cluster: ClusterSelector,
 }

@@ -9,8 +9,8 @@ use super::ClusterSelector;
 
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
-    /// Give AWS clients a session of this role, as the service that it trusts would: NAME, 111122223333:role/NAME or an
-    /// ARN
+    /// Give AWS clients a session of this role, as the service that it trusts would: app, role/app,
+    /// 111122223333:role/app or an ARN
     #[arg(long, value_name = "ROLE")]
     role: Option<String>,
     /// Function, task or instance that runs as the role, for a trust policy that tests aws:SourceArn
@@ -30,7 +30,7 @@ impl RoleArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateSession {
-    /// Role, such as app, 111122223333:role/app or an ARN
+    /// Role, such as app, role/app, 111122223333:role/app or an ARN
     pub(crate) role: String,
     /// Function, task or instance that runs as the role, for a trust policy that tests aws:SourceArn
     #[arg(long, value_name = "ARN")]

@@ -75,10 +75,7 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
         "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the address of \
          `keyrum endpoint` with --endpoint, or set AWS_ENDPOINT_URL to the URL of a node",
     )?;
-    let running = report
-        .nodes
-        .iter()
-        .filter_map(|node| node.region().parse().ok());
+    let running = report.nodes.iter().map(|report| report.node.region.clone());
     let mut regions: Vec<Region> = running.collect();
     regions.dedup();
     regions.sort_by_key(|region| Some(region) != report.default_region.as_ref());

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use keyrum_control::controller::Controller;
 use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest};
+use keyrum_control::host::ProcessState;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
 use serde_json::{Value, json};
@@ -85,7 +86,7 @@ fn to_json(report: &FaultReport) -> Value {
         matching.map(|fault| &fault.details).collect()
     };
     let nodes = report.nodes.iter().map(|node| {
-        let faults = node.responds.then(|| faults_of(&node.node));
+        let faults = node.responds.then(|| faults_of(&node.node.to_string()));
         json!({ "node": node.node, "process": node.process, "kills": node.kills, "pauses": node.pauses, "faults": faults })
     });
     let mut holders: Vec<Value> = nodes.collect();
@@ -96,7 +97,7 @@ fn to_json(report: &FaultReport) -> Value {
         if !holders.iter().any(|holder| holder["node"] == fault.holder) {
             let representative_node =
                 running_node.filter(|_| fault.holder == ActiveFault::ENDPOINT);
-            let process = representative_node.map_or("running", |node| &node.process);
+            let process = representative_node.map_or(&ProcessState::Running, |node| &node.process);
             let faults = faults_of(&fault.holder);
             holders.push(json!({ "node": fault.holder, "process": process, "kills": 0, "pauses": 0, "faults": faults }));
         }
@@ -115,7 +116,7 @@ fn table(report: &FaultReport) -> String {
         let condition = match (node.running, node.responds) {
             (true, true) => continue,
             (true, false) => "not responding",
-            (false, _) => &node.process,
+            (false, _) => &node.process.to_string(),
         };
         let counts = format!("kills: {}, pauses: {}", node.kills, node.pauses);
         let description = format!("{}: {condition}", node.node);

@@ -11,7 +11,7 @@ use keyrum_server::admin::identities::{
     IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedPrincipal,
     ListedRole, ListedUser,
 };
-use keyrum_types::text;
+use keyrum_types::{PrincipalName, text};
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterSelector, CreateSession, Identity};
@@ -28,7 +28,10 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         }
         Identity::Show { name, cluster } => {
             let all_identities = fetch_identities(&cluster).await?;
-            let identity = find_identity(&all_identities, &name)
+            let principal = name
+                .parse::<PrincipalName>()?
+                .resolve(&all_identities.principal_arns())?;
+            let identity = find_identity(&all_identities, &principal)
                 .ok_or(IdentitiesError::NoSuchIdentity(name))?;
             let json = identity.to_json();
             output::report(&format!("{json:#}\n"), &json)?;
@@ -155,28 +158,29 @@ impl ListedIdentity<'_> {
     }
 }
 
-/// Returns the identity with this name, which is an account ID, an ARN, `ACCOUNT:user/NAME` or `ACCOUNT:role/NAME`.
-fn find_identity<'a>(all_identities: &'a IdentityList, name: &str) -> Option<ListedIdentity<'a>> {
-    all_identities.accounts.iter().find_map(|account| {
-        let id = account.id.as_str();
-        let is_named = |kind: &str, principal: &ListedPrincipal| {
-            principal.arn == name || format!("{id}:{kind}/{}", principal.name) == name
-        };
-        let user = account
-            .users
-            .iter()
-            .find(|user| is_named("user", &user.principal));
-        let role = account
-            .roles
-            .iter()
-            .find(|role| is_named("role", &role.principal));
-        let is_root = name
-            .strip_suffix(":root")
-            .is_some_and(|arn| arn.ends_with(id));
-        user.map(ListedIdentity::User)
-            .or(role.map(ListedIdentity::Role))
-            .or((name == id || is_root).then_some(ListedIdentity::Account(account)))
-    })
+/// Returns the identity with this full name.
+fn find_identity<'a>(
+    all_identities: &'a IdentityList,
+    name: &PrincipalName,
+) -> Option<ListedIdentity<'a>> {
+    let id = name.account()?.to_string();
+    let account = all_identities
+        .accounts
+        .iter()
+        .find(|account| account.id == id)?;
+    if name.bare_name().is_none() {
+        return Some(ListedIdentity::Account(account));
+    }
+    let user = account
+        .users
+        .iter()
+        .find(|user| name.matches(&user.principal.arn));
+    let role = account
+        .roles
+        .iter()
+        .find(|role| name.matches(&role.principal.arn));
+    user.map(ListedIdentity::User)
+        .or(role.map(ListedIdentity::Role))
 }
 
 fn table(accounts: &[ListedAccount]) -> String {

@@ -201,6 +201,9 @@ impl Printer {
                 "no matching log entry mentions the key {id} in {scope}"
             ));
         }
+        if let Some(warning) = &page.warning {
+            output::print_stderr(&format!("keyrum: warning: {warning}"));
+        }
         let count = format!(
             "{} {}",
             self.printed,

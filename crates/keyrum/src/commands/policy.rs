@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use keyrum_control::admin_client::{AdminClient, AdminError};
 use keyrum_control::discovery::RunningCluster;
 use keyrum_node::output;
-use keyrum_runtime::World;
 use keyrum_server::explain::{Explanation, OneOrMore, Question};
 use keyrum_types::{Arn, Region};
 use serde_json::json;
@@ -15,28 +13,10 @@ use serde_json::json;
 use crate::Failure;
 use crate::cli::Explain;
 
-/// Why no node could be queried.
-#[derive(Debug, thiserror::Error)]
-enum ExplainError {
-    #[error("the running cluster has no Region {region}; it has {available}")]
-    NoSuchRegion { region: Region, available: String },
-    #[error("choose a Region with --region; the running cluster has {available}")]
-    RegionRequired { available: String },
-    #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
-    NoNodeResponds { region: Region },
-}
-
-/// Sends the query to the first node of the Region that responds, and prints its explanation.
+/// Prints the explanation. With `--check`, fails unless the request is allowed.
 pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
     let running = crate::selection::running_cluster(&args.cluster).await?;
     let region = select_region(&args, &running)?;
-    let nodes = running
-        .regions
-        .get(&region)
-        .ok_or_else(|| ExplainError::NoSuchRegion {
-            region: region.clone(),
-            available: running.region_names(),
-        })?;
     let mut conditions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (key, value) in args.condition {
         conditions.entry(key).or_default().push(value);
@@ -53,22 +33,20 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
         encryption_context: args.encryption_context.into_iter().collect(),
         conditions: conditions.collect(),
         request: args.request.unwrap_or_default(),
+        as_new_primary: false,
     };
-    let world = World::real();
-    for node in &nodes.nodes {
-        let explanation = match AdminClient::for_node(&world, node).explain(&query).await {
-            Err(AdminError::NoResponse { .. }) => continue,
-            explanation => explanation?,
-        };
-        output::report(&describe(&explanation), &json!(explanation))?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    Err(ExplainError::NoNodeResponds { region }.into())
+    let explanation = keyrum_control::explain::explain(&running, &region, query).await?;
+    output::report(&describe(&explanation), &json!(explanation))?;
+    Ok(if args.check && explanation.allowed != Some(true) {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 /// Returns the Region to check in: `--region`, or else the key ARN's Region, `AWS_REGION`, `AWS_DEFAULT_REGION`, or the
 /// cluster's only Region.
-fn select_region(args: &Explain, running: &RunningCluster) -> Result<Region, ExplainError> {
+fn select_region(args: &Explain, running: &RunningCluster) -> Result<Region, String> {
     let key_region = args.key.as_deref().and_then(Arn::parse);
     let key_region = key_region.and_then(|arn| arn.region.parse().ok());
     let specified = args.region.clone().or(key_region);
@@ -84,8 +62,11 @@ fn select_region(args: &Explain, running: &RunningCluster) -> Result<Region, Exp
     specified
         .or_else(from_environment)
         .or_else(only_region)
-        .ok_or_else(|| ExplainError::RegionRequired {
-            available: running.region_names(),
+        .ok_or_else(|| {
+            format!(
+                "choose a Region with --region; the running cluster has {}",
+                running.region_names()
+            )
         })
 }
 
@@ -143,6 +124,12 @@ fn describe(explanation: &Explanation) -> String {
     if !advice.is_empty() {
         out += "\nHow to allow this request:\n";
         for line in advice {
+            out += &format!("  {line}\n");
+        }
+    }
+    if !explanation.not_evaluated.is_empty() {
+        out += "\nNot evaluated:\n";
+        for line in &explanation.not_evaluated {
             out += &format!("  {line}\n");
         }
     }

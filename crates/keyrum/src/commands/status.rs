@@ -44,7 +44,7 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
         is_available &= matches!(status, "ready" | "degraded");
         let leader = leader_name(nodes, &ready);
         let counts = format!("{}/{}", ready.len(), nodes.len());
-        rows.push([region, status, &counts, leader.unwrap_or("-")].map(str::to_owned));
+        rows.push([region, status, &counts, leader.as_deref().unwrap_or("-")].map(str::to_owned));
         regions.push(json!({
             "region": region, "status": status, "nodes": nodes.len(), "nodes_ready": ready.len(), "leader": leader,
         }));
@@ -85,7 +85,7 @@ fn region_status(
 }
 
 /// Returns the name of the leader of `nodes`, if it is among the `ready` ones.
-fn leader_name<'n>(nodes: &[NodeReport], ready: &[&'n NodeReport]) -> Option<&'n str> {
+fn leader_name(nodes: &[NodeReport], ready: &[&NodeReport]) -> Option<String> {
     // A deposed leader may not know yet that it was replaced, so only the highest term counts.
     let term = |node: &NodeReport| node.status.as_ref().map(|status| status.term);
     let highest_term = nodes.iter().filter_map(term).max();
@@ -96,7 +96,7 @@ fn leader_name<'n>(nodes: &[NodeReport], ready: &[&'n NodeReport]) -> Option<&'n
                 .as_ref()
                 .is_some_and(|status| status.role == Role::Leader)
     });
-    leader.map(|node| node.node.as_str())
+    leader.map(|node| node.node.to_string())
 }
 
 /// Returns a line that describes why a node is not ready, or `None` if it is ready.
@@ -104,7 +104,7 @@ fn problem_line(node: &NodeReport) -> Option<String> {
     let cause = not_ready_cause(node)?;
     Some(match node.status {
         Some(_) => format!("{}: not ready ({cause})\n", node.node),
-        None if matches!(&*node.process_state, "running" | "silent") => {
+        None if node.process_state.should_respond() => {
             format!("{}: not responding\n", node.node)
         }
         None => format!("{}: {}\n", node.node, node.process_state),
@@ -126,5 +126,9 @@ fn has_quorum(nodes: &[NodeReport]) -> bool {
 /// Returns whether the Region of `nodes` has an outage, in which its nodes are ready but receive no requests.
 fn has_outage(report: &FaultReport, nodes: &[NodeReport]) -> bool {
     let mut outages = report.faults.iter().filter(|fault| fault.fault == "outage");
-    outages.any(|fault| nodes.iter().any(|node| node.node == fault.holder))
+    outages.any(|fault| {
+        nodes
+            .iter()
+            .any(|node| node.node.to_string() == fault.holder)
+    })
 }

@@ -199,7 +199,7 @@ impl TrackerState {
             let is_unreachable = report
                 .nodes
                 .iter()
-                .any(|node| node.node == *holder && !node.responds);
+                .any(|node| node.node.to_string() == *holder && !node.responds);
             let mut active = report.faults.iter();
             let continues = is_unreachable
                 || active.any(|fault| fault.number == *number && fault.holder == *holder);
@@ -212,14 +212,12 @@ impl TrackerState {
 
     /// Records the program's new kills and pauses of a node, and ends them once the node runs again.
     fn observe_process(&mut self, process: &ProcessInfo, now_us: u64) {
-        let Ok(node) = process.node.parse::<NodeName>() else {
-            return;
-        };
+        let node = &process.node;
         for (stop, count, kind) in [
             (StopKind::Killed, process.kills, FaultKind::Crash),
             (StopKind::Paused, process.pauses, FaultKind::Pause),
         ] {
-            let key = (process.node.clone(), stop);
+            let key = (node.to_string(), stop);
             let by_lab = self.lab_stops.get(&key).copied().unwrap_or(0);
             let recorded = self.recorded_stops.entry(key.clone()).or_default();
             if count > by_lab + *recorded {
@@ -236,7 +234,7 @@ impl TrackerState {
                     ..FaultWindow::default()
                 });
             }
-            if process.condition == "running"
+            if process.is_running()
                 && let Some(index) = self.active_stops.remove(&key)
             {
                 self.windows[index].until_us = Some(now_us);
@@ -251,9 +249,9 @@ mod tests {
 
     fn process(condition: &str, kills: u64) -> ProcessInfo {
         ProcessInfo {
-            node: "us-east-1/2".to_owned(),
+            node: "us-east-1/2".parse().unwrap(),
             pid: None,
-            condition: condition.to_owned(),
+            condition: condition.to_owned().into(),
             last_error: None,
             kills,
             pauses: 0,

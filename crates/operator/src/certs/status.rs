@@ -64,9 +64,8 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
         nodes: Vec::new(),
         warnings: Vec::new(),
     };
-    let conditions = cluster_certs.process_conditions().await;
     for node in cluster_certs.data_dir.nodes() {
-        let condition = conditions.get(&node.to_string()).map(String::as_str);
+        let condition = cluster_certs.process_state(&node).await;
         let entry = cluster_certs
             .node_status(&node, condition, now, &mut report.warnings)
             .await;
@@ -117,13 +116,13 @@ impl ClusterCerts {
     async fn node_status(
         &self,
         node: &NodeName,
-        condition: Option<&str>,
+        condition: Option<ProcessState>,
         now: UnixMillis,
         all_warnings: &mut Vec<String>,
     ) -> NodeCertStatus {
         let on_disk = certs::node_certificate(&self.data_dir.certs(), &node.region, node.id);
-        let status: Option<NodeStatus> = match condition {
-            Some(other) if other != ProcessState::Running.to_string() => None,
+        let status: Option<NodeStatus> = match &condition {
+            Some(other) if *other != ProcessState::Running => None,
             _ => self.admin(node).status().await.ok(),
         };
         let credentials = status.and_then(|status| status.tls);
@@ -158,7 +157,7 @@ impl ClusterCerts {
                 "the node still uses {}",
                 abbreviate(&credentials.presented.fingerprint)
             ),
-            None => condition.unwrap_or("does not respond").to_owned(),
+            None => condition.map_or_else(|| "does not respond".to_owned(), String::from),
         };
         // The node did not report the certificate that it uses, so check the expiry of the file instead.
         if credentials.is_none() {

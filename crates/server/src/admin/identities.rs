@@ -11,7 +11,7 @@ use keyrum_service::{
     AccessKeyPlan, AccountPlan, IdentityError, RolePlan, Service, ServiceError, UserPlan,
 };
 use keyrum_state::{IdentityName, Refusal};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -275,8 +275,7 @@ fn policy_texts(documents: &BTreeMap<String, Document>) -> BTreeMap<String, Stri
     documents.iter().map(text).collect()
 }
 
-/// The body of `POST /identities`. The `name` of an identity is an ARN, `ACCOUNT`, `ACCOUNT:user/NAME` or
-/// `ACCOUNT:role/NAME`, and an `id` is an access key ID.
+/// The body of `POST /identities`. The `name` of an identity is a [`PrincipalName`], and an `id` is an access key ID.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 #[expect(
@@ -308,45 +307,52 @@ pub enum IdentityAction {
     DeletePolicy { name: String, policy: String },
 }
 
-/// Parses the name of an identity, or returns an error that lists the valid formats.
-fn require_name(text: &str) -> Result<IdentityName, AdminError> {
-    parse_name(text).ok_or_else(|| {
-        AdminError(
-            400,
-            format!(
-                "{text:?} is not a valid identity: use 111122223333, 111122223333:user/NAME, 111122223333:role/NAME, \
-                 or an ARN"
-            ),
-        )
-    })
+/// Returns the identity that a name selects.
+async fn require_name(service: &Service, text: &str) -> Result<IdentityName, AdminError> {
+    let name = match parse_name(text, &[]) {
+        // Only a name without an account needs the current identities.
+        Err(PrincipalError::Unknown(..)) => parse_name(
+            text,
+            &service.log().latest_identities().await?.principal_arns(),
+        ),
+        name => name,
+    };
+    name.map_err(|error| AdminError(400, error.to_string()))
 }
 
-/// Parses an IAM ARN, `ACCOUNT`, `ACCOUNT:user/NAME` or `ACCOUNT:role/NAME`. An IAM path before the name is ignored.
-pub(crate) fn parse_name(text: &str) -> Option<IdentityName> {
-    let (account, resource) = match text.split_once(':') {
-        None => (text, "root"),
-        Some(("arn", rest)) => {
-            // The rest of the ARN is `PARTITION:iam::ACCOUNT:RESOURCE`, with an empty Region.
-            let [_, "iam", "", account, resource] = rest.splitn(5, ':').collect::<Vec<_>>()[..]
-            else {
-                return None;
-            };
-            (account, resource)
+/// Parses the name of a principal, managed policy, group or instance profile. A name without an account is looked up
+/// in `arns`.
+fn parse_name(text: &str, arns: &[String]) -> Result<IdentityName, PrincipalError> {
+    if let Some((account, resource)) = PrincipalName::split_account(text) {
+        let name = resource.rsplit('/').next().unwrap_or_default().to_owned();
+        match resource.split_once('/') {
+            Some(("policy", _)) => return Ok(IdentityName::Policy(account, name)),
+            Some(("group", _)) => return Ok(IdentityName::Group(account, name)),
+            Some(("instance-profile", _)) => {
+                return Ok(IdentityName::InstanceProfile(account, name));
+            }
+            _ => {}
         }
-        Some(pair) => pair,
-    };
-    let account = account.parse().ok()?;
-    let last_segment = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
-    match resource.split_once('/') {
-        None if resource == "root" => Some(IdentityName::Account(account)),
-        Some(("user", path)) => Some(IdentityName::User(account, last_segment(path))),
-        Some(("policy", path)) => Some(IdentityName::Policy(account, last_segment(path))),
-        Some(("group", path)) => Some(IdentityName::Group(account, last_segment(path))),
-        Some(("instance-profile", path)) => {
-            Some(IdentityName::InstanceProfile(account, last_segment(path)))
+    }
+    let mut name: PrincipalName = text.parse()?;
+    if name.account().is_none() {
+        name = name.resolve(arns)?;
+    }
+    // A change that is meant for one session must not affect its role.
+    let identity = identity_of(&name).filter(|_| !matches!(name, PrincipalName::Session(..)));
+    identity.ok_or_else(|| PrincipalError::Invalid(text.to_owned()))
+}
+
+/// Returns the identity behind a principal, or `None` if its name lacks the account.
+pub(crate) fn identity_of(principal: &PrincipalName) -> Option<IdentityName> {
+    let account = principal.account()?;
+    match principal {
+        PrincipalName::Account(_) | PrincipalName::Root(_) => Some(IdentityName::Account(account)),
+        PrincipalName::User(user) => Some(IdentityName::User(account, user.name.clone())),
+        PrincipalName::Role(role) | PrincipalName::Session(role, _) => {
+            Some(IdentityName::Role(account, role.name.clone()))
         }
-        Some(("role", path)) => Some(IdentityName::Role(account, last_segment(path))),
-        _ => None,
+        PrincipalName::Bare(_) => None,
     }
 }
 
@@ -382,12 +388,12 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             report.changed()
         }
         IdentityAction::Delete { name } => {
-            let name = require_name(&name)?;
+            let name = require_name(service, &name).await?;
             service.identities().delete_identity(&name).await?;
             vec![name]
         }
         IdentityAction::CreateAccessKey { name } => {
-            let name = require_name(&name)?;
+            let name = require_name(service, &name).await?;
             let key = service.identities().create_access_key(&name).await?;
             response.access_key = Some(GeneratedAccessKey::from(&key));
             vec![name]
@@ -410,7 +416,7 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             policy,
             document,
         } => {
-            let name = require_name(&name)?;
+            let name = require_name(service, &name).await?;
             let document = Some(document.as_str());
             service
                 .identities()
@@ -419,7 +425,7 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             vec![name]
         }
         IdentityAction::DeletePolicy { name, policy } => {
-            let name = require_name(&name)?;
+            let name = require_name(service, &name).await?;
             service
                 .identities()
                 .put_identity_policy(&name, &policy, None)
@@ -499,7 +505,7 @@ mod tests {
             ("111122223333:role/ops", role.clone()),
             ("arn:aws-cn:iam::111122223333:role/ops", role),
         ] {
-            assert_eq!(parse_name(text), Some(name), "{text}");
+            assert_eq!(parse_name(text, &[]), Ok(name), "{text}");
         }
         for bad in [
             "",
@@ -509,7 +515,7 @@ mod tests {
             "111122223333:mfa/m",
             "arn:aws:sts::111122223333:assumed-role/a/b",
         ] {
-            assert_eq!(parse_name(bad), None, "{bad}");
+            assert!(parse_name(bad, &[]).is_err(), "{bad}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! The response to `POST /explain`, which the node and its clients share.
 
+use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ pub struct Explanation {
     pub principal: String,
     /// The Region that evaluated the request.
     pub region: String,
-    /// The verdict, or `None` if the request failed before it reached authorization.
+    /// The verdict, or `None` if the request failed before it reached authorization or a Region could not evaluate it.
     pub allowed: Option<bool>,
     /// The denial's message, or another error that the request would get.
     pub message: Option<String>,
@@ -27,6 +28,12 @@ pub struct Explanation {
     /// For a request that was denied, a what-if question that reproduces it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub question: Option<Value>,
+    /// What the verdict does not cover, although it can decide a real request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_evaluated: Vec<String>,
+    /// The new primary Region of UpdatePrimaryRegion, if it has yet to evaluate its part of the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending_region: Option<Region>,
 }
 
 /// The authorization decision for one action on one resource.

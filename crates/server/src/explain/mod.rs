@@ -8,6 +8,8 @@
 
 mod denied;
 mod explanation;
+mod new_primary;
+mod not_evaluated;
 mod report;
 mod request;
 
@@ -16,13 +18,13 @@ use std::collections::BTreeMap;
 use keyrum_authz::Evidence;
 use keyrum_consensus::ReadMode;
 use keyrum_service::{AuditTrace, RequestContext, Service, with_evidence};
-use keyrum_state::{Caller, IdentityName, Key, UNDECLARED_ROLE};
-use keyrum_types::AccountId;
+use keyrum_state::{Caller, Key, UNDECLARED_ROLE};
+use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
-use crate::admin::parse_name;
+use crate::admin::identities::identity_of;
 use crate::backend::Backend;
 use crate::protocol::error::ApiError;
 use crate::protocol::model::{Model, OperationModel};
@@ -39,8 +41,7 @@ const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Question {
-    /// An identity's name, in a format that `keyrum identity` accepts, the ARN of a role session, or a service
-    /// principal such as `sns.amazonaws.com`.
+    /// A [`PrincipalName`], which can be a role session or a service such as `sns.amazonaws.com`.
     pub principal: String,
     /// The operation, such as `Encrypt`, `kms:Encrypt` or `generate-data-key`.
     pub operation: String,
@@ -62,6 +63,9 @@ pub struct Question {
     /// Members of the KMS request, by their API names.
     #[serde(default)]
     pub request: Map<String, Value>,
+    /// Whether to evaluate only the checks that UpdatePrimaryRegion makes in the new primary Region.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_new_primary: bool,
 }
 
 /// The values of a condition key.
@@ -108,8 +112,13 @@ pub(crate) async fn explain_question(
     let request = builder.build(&question, &mut caller).await;
     let request = Value::Object(request.map_err(bad_request)?);
     let context = dry_run_context(caller);
-    let dry_run_result =
-        dry_run(service, operation, &context, request.to_string().as_bytes()).await;
+    let dry_run_result = if question.as_new_primary {
+        new_primary::dry_run(service, operation, &context, &request)
+            .await
+            .map_err(bad_request)?
+    } else {
+        dry_run(service, operation, &context, request.to_string().as_bytes()).await
+    };
     if let Err(error) = &dry_run_result.outcome
         && error.status >= 500
     {
@@ -117,6 +126,11 @@ pub(crate) async fn explain_question(
     }
     let mut explanation = report::explanation(&state, operation, &context.caller, &dry_run_result);
     explanation.request = Some(request);
+    explanation.not_evaluated =
+        not_evaluated::list(service, &question, &context.caller, &explanation).await;
+    if dry_run_result.outcome.is_ok() {
+        new_primary::mark_pending(&mut explanation);
+    }
     Ok(explanation)
 }
 
@@ -207,7 +221,7 @@ fn resolve_caller(
     question: &Question,
 ) -> Result<Caller, String> {
     let principal =
-        Some(question.principal.as_str()).filter(|name| !name.contains(':') && name.contains('.'));
+        Some(question.principal.as_str()).filter(|name| keyrum_authz::is_service_name(name));
     let call = ServiceCall {
         via: question.via_service.as_deref(),
         principal,
@@ -215,7 +229,7 @@ fn resolve_caller(
     };
     let mut caller = match principal {
         Some(_) => Caller::root(state.region(), service_account(state, question)?),
-        None => resolve_principal(service, state, question)?,
+        None => resolve_principal(service, state, question).map_err(|error| error.to_string())?,
     };
     // Time-based conditions are evaluated as if the request had just arrived.
     caller.details.at = Some(service.group().shifted_now());
@@ -260,44 +274,28 @@ fn resolve_principal(
     service: &Service,
     state: &keyrum_state::State,
     question: &Question,
-) -> Result<Caller, String> {
-    let text = question.principal.as_str();
-    // A session's ARN contains its role's name, but not the role's path.
-    let assumed_role = text.split_once(":sts::").and_then(|(_, rest)| {
-        let (account, rest) = rest.split_once(":assumed-role/")?;
-        let (role, session) = rest.split_once('/')?;
-        Some((format!("{account}:role/{role}"), session))
-    });
-    let (identity, session) = match &assumed_role {
-        Some((role, session)) => (role.as_str(), *session),
-        None => (text, DEFAULT_SESSION_NAME),
+) -> Result<Caller, PrincipalError> {
+    let name: PrincipalName = question.principal.parse()?;
+    let (session, role_account) = match &name {
+        PrincipalName::Session(role, session) => (session.as_str(), role.account),
+        PrincipalName::Role(role) => (DEFAULT_SESSION_NAME, role.account),
+        _ => (DEFAULT_SESSION_NAME, None),
     };
-    let name = parse_name(identity).ok_or_else(|| {
-        format!(
-            "{text:?} is not a valid principal; use 111122223333, 111122223333:user/NAME, \
-             111122223333:role/NAME, an ARN, or a service such as sns.amazonaws.com"
-        )
-    })?;
+    let identities = service.identities();
     // An undeclared role is one that was assumed without being defined in Keyrum, so it is not in the state. A question
     // about its session names the role in this condition key.
-    let undeclared_role = question.conditions.get(UNDECLARED_ROLE);
-    let caller = service
-        .identities()
-        .caller_for_identity(state, &name, session)
-        .or_else(|| {
-            let IdentityName::Role(account, _) = name else {
-                return None;
-            };
-            service.identities().undeclared_caller(
-                account,
-                undeclared_role?.as_slice().first()?,
-                session,
-            )
-        });
-    caller.ok_or_else(|| {
-        format!(
-            "the principal {name} does not exist; run `keyrum identity list` to see the declared \
-             identities"
-        )
-    })
+    let undeclared = || {
+        let arn = question
+            .conditions
+            .get(UNDECLARED_ROLE)?
+            .as_slice()
+            .first()?;
+        identities.undeclared_caller(role_account?, arn, session)
+    };
+    match name.resolve(&state.principal_arns()) {
+        Ok(name) => identity_of(&name)
+            .and_then(|identity| identities.caller_for_identity(state, &identity, session))
+            .ok_or_else(|| PrincipalError::Unknown(name.to_string(), Vec::new())),
+        Err(error) => undeclared().ok_or(error),
+    }
 }

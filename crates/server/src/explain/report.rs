@@ -58,8 +58,7 @@ pub(super) fn explanation(
         message: message.map(str::to_owned),
         decisions,
         advice: denial.map_or_else(Vec::new, |denial| context.advice(denial)),
-        request: None,
-        question: None,
+        ..Explanation::default()
     }
 }
 

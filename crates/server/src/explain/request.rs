@@ -5,7 +5,7 @@
 
 use keyrum_service::Service;
 use keyrum_state::{Caller, Key, State, UNDECLARED_ROLE};
-use keyrum_types::{AliasName, key_arn};
+use keyrum_types::{AliasName, Operation, key_arn};
 use serde_json::{Map, Value, json};
 
 use super::{Question, SESSION_POLICIES};
@@ -115,7 +115,7 @@ impl RequestBuilder<'_> {
             .as_ref()
             .filter(|key| key.starts_with("alias/"))
             && self.has_member("AliasName")
-            && !self.operation.name.starts_with("Create")
+            && self.operation.id != Operation::CreateAlias
         {
             insert_if_absent(&mut request, "AliasName", || json!(alias));
         }
@@ -191,7 +191,8 @@ impl RequestBuilder<'_> {
             self.state.all_keys().find(|key| key.id == id)
         });
         // The operations that take grant tokens also accept an alias, except CreateGrant.
-        let accepts_alias = self.has_member("GrantTokens") && self.operation.name != "CreateGrant";
+        let accepts_alias =
+            self.has_member("GrantTokens") && self.operation.id != Operation::CreateGrant;
         let is_alias = text.contains("alias/");
         match resolved_key {
             Some(key) if !is_alias || !accepts_alias => {
@@ -208,34 +209,42 @@ impl RequestBuilder<'_> {
         key: Option<&Key>,
         caller: &Caller,
     ) -> Vec<(&'static str, Value)> {
-        let name = self.operation.name;
         let own_region = self.state.region();
-        let mut defaults = match name {
-            "CreateAlias" => vec![("AliasName", json!(format!("alias/{PLACEHOLDER}")))],
-            "CreateGrant" => vec![
+        let mut defaults = match self.operation.id {
+            Operation::CreateAlias => vec![("AliasName", json!(format!("alias/{PLACEHOLDER}")))],
+            Operation::CreateGrant => vec![
                 ("GranteePrincipal", json!(caller.arn)),
                 ("Operations", json!(["DescribeKey"])),
             ],
-            "GenerateDataKey" | "GenerateDataKeyWithoutPlaintext" => {
+            Operation::GenerateDataKey | Operation::GenerateDataKeyWithoutPlaintext => {
                 vec![("NumberOfBytes", json!(32))]
             }
-            "GenerateDataKeyPair" | "GenerateDataKeyPairWithoutPlaintext" => {
+            Operation::GenerateDataKeyPair | Operation::GenerateDataKeyPairWithoutPlaintext => {
                 vec![("KeyPairSpec", json!("ECC_NIST_P256"))]
             }
-            "GetParametersForImport" => vec![("WrappingAlgorithm", json!("RSAES_OAEP_SHA_256"))],
-            "ListRetirableGrants" => vec![("RetiringPrincipal", json!(caller.arn))],
-            "PutKeyPolicy" => {
+            Operation::GetParametersForImport => {
+                vec![("WrappingAlgorithm", json!("RSAES_OAEP_SHA_256"))]
+            }
+            Operation::ListRetirableGrants => vec![("RetiringPrincipal", json!(caller.arn))],
+            Operation::PutKeyPolicy => {
                 let account = key.map_or(caller.account, |key| key.account);
                 vec![(
                     "Policy",
                     json!(keyrum_authz::default_policy(own_region, account)),
                 )]
             }
-            "ReplicateKey" | "UpdatePrimaryRegion" => {
+            Operation::ReplicateKey | Operation::UpdatePrimaryRegion => {
                 let regions = self.service.replication().look_up_remote_regions().await;
+                // Prefer a Region in which the operation can succeed.
+                let family = key.and_then(|key| self.state.family(key.reference()));
+                let needs_replica = self.operation.id == Operation::UpdatePrimaryRegion;
                 let other = regions
                     .iter()
-                    .find(|region| *region != own_region)
+                    .filter(|region| *region != own_region)
+                    .min_by_key(|region| {
+                        family.is_some_and(|family| family.roster.contains_key(*region))
+                            != needs_replica
+                    })
                     .unwrap_or(own_region);
                 let other = json!(other.as_str());
                 vec![("ReplicaRegion", other.clone()), ("PrimaryRegion", other)]
@@ -275,7 +284,10 @@ impl RequestBuilder<'_> {
         }
         let alias = self.state.aliases_of(reference, None).next();
         defaults.extend(alias.map(|(name, _)| ("AliasName", json!(AliasName::as_str(name)))));
-        if matches!(self.operation.name, "RetireGrant" | "RevokeGrant") {
+        if matches!(
+            self.operation.id,
+            Operation::RetireGrant | Operation::RevokeGrant
+        ) {
             let grant = self.state.grants_on(reference, None).next();
             defaults.extend(grant.map(|grant| ("GrantId", json!(grant.id.to_string()))));
         }
@@ -349,8 +361,8 @@ impl RequestBuilder<'_> {
             return Ok(());
         }
         // A condition key that mirrors a request member sets that member.
-        let operation_keys = match self.operation.name {
-            "CreateKey" => &CREATE_KEY_CONDITION_KEYS[..],
+        let operation_keys = match self.operation.id {
+            Operation::CreateKey => &CREATE_KEY_CONDITION_KEYS[..],
             _ => &[],
         };
         let tag_keys = [("aws:tagkeys", "TagKeys")];

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_control::controller::Controller;
+use keyrum_control::host::ProcessState;
 use keyrum_control::status::NodeReport;
 use keyrum_node::output;
+use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use tokio::time::Instant;
 
@@ -42,7 +44,7 @@ pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
 #[derive(Default)]
 struct AppliedSample {
     at: Option<Instant>,
-    applied: BTreeMap<String, u64>,
+    applied: BTreeMap<NodeName, u64>,
 }
 
 impl AppliedSample {
@@ -59,7 +61,7 @@ impl AppliedSample {
 
     /// Returns how many log entries per second `node` has applied since `previous`, or `None` if either sample lacks
     /// the node.
-    fn apply_rate(&self, previous: &Self, node: &str) -> Option<u64> {
+    fn apply_rate(&self, previous: &Self, node: &NodeName) -> Option<u64> {
         let elapsed_ms = self.at?.duration_since(previous.at?).as_millis().max(1);
         let entries = self
             .applied
@@ -76,10 +78,11 @@ fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSamp
     for report in reports {
         let Some(status) = &report.status else {
             let mut row = HEADINGS.map(|_| "-".to_owned());
-            row[0].clone_from(&report.node);
-            row[1] = match &*report.process_state {
-                "running" => "silent".to_owned(),
-                other => other.to_owned(),
+            row[0] = report.node.to_string();
+            row[1] = if report.process_state.should_respond() {
+                ProcessState::Silent.to_string()
+            } else {
+                report.process_state.to_string()
             };
             rows.push(row);
             continue;
@@ -91,7 +94,7 @@ fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSamp
         let applied = status.applied.unwrap_or(0);
         let rate = current.apply_rate(previous, &report.node);
         rows.push([
-            report.node.clone(),
+            report.node.to_string(),
             role(status),
             status.term.to_string(),
             applied.to_string(),
@@ -152,8 +155,8 @@ mod tests {
             "keys": 1_000_000, "region_clock": 0, "stopped": null, "mutations_stopped": null,
         });
         NodeReport {
-            node: format!("ap-southeast-2/{node}"),
-            process_state: "running".to_owned(),
+            node: format!("ap-southeast-2/{node}").parse().unwrap(),
+            process_state: ProcessState::Running,
             problem: None,
             pid: None,
             api: String::new(),
@@ -173,7 +176,7 @@ mod tests {
             node_report(3, 0),
         ];
         reports[2].status = None;
-        reports[2].process_state = "killed".to_owned();
+        reports[2].process_state = ProcessState::Killed;
         let current = AppliedSample::from_reports(&reports);
         let table = table(&reports, &AppliedSample::default(), &current);
         assert!(

@@ -7,7 +7,6 @@ use keyrum_consensus::{ChannelStatus, NodeStatus};
 use keyrum_control::status::NodeReport;
 use keyrum_control::{membership, supervisor};
 use keyrum_operator::certs;
-use keyrum_peers::NodeName;
 use keyrum_types::{Region, UnixMillis};
 
 use super::readiness;
@@ -80,7 +79,7 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
     let (mut text, mut seen_broken_channels) = (String::new(), BTreeSet::new());
     let regions: BTreeSet<Region> = reports
         .iter()
-        .filter_map(|report| report.region().parse().ok())
+        .map(|report| report.node.region.clone())
         .collect();
     for region in &regions {
         let leader = leader_status(reports, region);
@@ -118,7 +117,7 @@ fn leader_status<'r>(reports: &'r [NodeReport], region: &Region) -> Option<&'r N
 /// Describes the nodes whose addition or removal is unfinished.
 pub(super) fn describe_membership(reports: &[NodeReport]) -> String {
     let describe = |report: &NodeReport| {
-        let node: NodeName = report.node.parse().ok()?;
+        let node = &report.node;
         let leader = leader_status(reports, &node.region)?;
         if let Some((before, after)) = leader.voter_sets().unfinished_change()
             && before.contains(&node.id) != after.contains(&node.id)

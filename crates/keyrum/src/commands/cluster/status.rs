@@ -102,8 +102,8 @@ fn table(reports: &[NodeReport]) -> String {
             report.status.as_ref().map_or_else(|| "-".to_owned(), get)
         };
         rows.push([
-            report.node.clone(),
-            report.process_state.clone(),
+            report.node.to_string(),
+            report.process_state.to_string(),
             cell(&|s| format!("{:?}", s.role).to_lowercase()),
             cell(&|s| s.term.to_string()),
             cell(&|s| number(s.leader)),

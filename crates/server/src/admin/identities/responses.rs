@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::NewAccessKey;
 use keyrum_state::{AccessKey, IamSettings, State, StoredPolicy};
-use keyrum_types::Region;
+use keyrum_types::{PrincipalError, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /identities`: all identities, without their secrets.
@@ -100,6 +100,30 @@ pub struct ListedAccessKey {
 }
 
 impl IdentityList {
+    /// Returns the ARNs of all users and roles.
+    pub fn principal_arns(&self) -> Vec<String> {
+        let principals = self.accounts.iter().flat_map(ListedAccount::principals);
+        principals.map(|principal| principal.arn.clone()).collect()
+    }
+
+    /// Returns the full name of a caller, which can also be an AWS service.
+    pub fn resolve_caller(&self, name: &PrincipalName) -> Result<PrincipalName, PrincipalError> {
+        match name {
+            PrincipalName::Bare(service) if keyrum_authz::is_service_name(service) => {
+                Ok(name.clone())
+            }
+            _ => name.resolve(&self.principal_arns()),
+        }
+    }
+
+    /// Returns whether a user or a root user has the access key with this ID.
+    pub fn has_access_key(&self, id: &str) -> bool {
+        self.accounts.iter().any(|account| {
+            let of_users = account.users.iter().flat_map(|user| &user.access_keys);
+            of_users.chain(&account.access_keys).any(|key| key.id == id)
+        })
+    }
+
     /// Lists the identities in a Region's state.
     pub(super) fn new(home: &Region, state: &State) -> Self {
         let partition = state.region().partition();

@@ -1,0 +1,61 @@
+//! Evaluates a what-if question in every Region that would authorize the real request, for `keyrum policy explain` and
+//! the console.
+
+use keyrum_runtime::World;
+use keyrum_server::explain::{Explanation, Question};
+use keyrum_types::Region;
+use serde_json::Value;
+
+use crate::admin_client::AdminError;
+use crate::discovery::RunningCluster;
+use crate::{ControlError, history, status};
+
+/// Returns whether a request to `region` would be allowed, and why.
+pub async fn explain(
+    cluster: &RunningCluster,
+    region: &Region,
+    question: Question,
+) -> Result<Explanation, ControlError> {
+    let mut explanation = query(cluster, region, &question).await?;
+    if let (Some(new_primary), Some(Value::Object(request))) =
+        (&explanation.pending_region, &explanation.request)
+    {
+        // Use the names as the first Region has resolved them. An alias, for example, exists only there.
+        let question = Question {
+            principal: explanation.principal.clone(),
+            key: None,
+            request: request.clone(),
+            as_new_primary: true,
+            ..question
+        };
+        let second = query(cluster, new_primary, &question).await;
+        explanation.merge_pending(second.map_err(|error| error.to_string()));
+    }
+    Ok(explanation)
+}
+
+async fn query(
+    cluster: &RunningCluster,
+    region: &Region,
+    question: &Question,
+) -> Result<Explanation, ControlError> {
+    history::check_region(cluster, region)?;
+    let node = status::best_node(cluster, region).await;
+    // Without a response, try any node, whose error names a cause such as an unreadable admin token.
+    let node = node
+        .map(|(node, _)| node)
+        .or_else(|| cluster.nodes_of(region).pop());
+    let no_response = || {
+        ControlError::Unavailable(format!(
+            "no node of {region} responds; check the nodes with `keyrum cluster status`"
+        ))
+    };
+    let admin = node
+        .and_then(|node| cluster.admin(&World::real(), &node))
+        .ok_or_else(no_response)?;
+    admin.explain(question).await.map_err(|error| match error {
+        AdminError::NoResponse { .. } => no_response(),
+        AdminError::Rejected { message } => ControlError::Invalid(message),
+        other => ControlError::Unavailable(other.to_string()),
+    })
+}
