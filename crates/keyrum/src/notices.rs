@@ -3,13 +3,12 @@
 //!
 //! The notices go to standard error, because scripts capture standard output.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use keyrum_control::controller::Controller;
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_node::output;
-use keyrum_types::Region;
+use keyrum_types::{Region, similar_names};
 
 use crate::cli::{
     CliCommand, Clock, Cluster, ClusterSelector, DomainKey, Fault, Identity, Inject, KeyVersions,
@@ -32,7 +31,8 @@ pub(crate) fn warn_about_regions(command: &CliCommand) {
 pub(crate) fn warn_about_unknown<'a>(regions: impl IntoIterator<Item = &'a Region>) {
     for name in regions.into_iter().map(Region::as_str) {
         if Region::from_aws_name(name).is_none() {
-            let similar = Vec::from_iter(similar_aws_regions(name)).join(" or ");
+            let known = Vec::from_iter(Region::all_of_aws());
+            let similar = similar_names(name, known.iter().map(Region::as_str)).join(" or ");
             let hint = (!similar.is_empty()).then(|| format!("; did you mean {similar}?"));
             let hint = hint.unwrap_or_default();
             output::print_stderr(&format!(
@@ -40,23 +40,6 @@ pub(crate) fn warn_about_unknown<'a>(regions: impl IntoIterator<Item = &'a Regio
             ));
         }
     }
-}
-
-/// Returns the AWS Regions that differ from the ASCII text `name` by one missing, extra, wrong or swapped character.
-fn similar_aws_regions(name: &str) -> BTreeSet<String> {
-    let mut candidates = BTreeSet::new();
-    for (before, after) in (0..name.len()).map(|at| name.split_at(at)) {
-        let (current, rest) = after.split_at(1);
-        candidates.insert(format!("{before}{rest}"));
-        if let Some((next, rest)) = rest.split_at_checked(1) {
-            candidates.insert(format!("{before}{next}{current}{rest}"));
-        }
-        for other in ('a'..='z').chain('1'..='9').chain(['-']) {
-            candidates.extend([rest, after].map(|end| format!("{before}{other}{end}")));
-        }
-    }
-    candidates.retain(|candidate| Region::from_aws_name(candidate).is_some());
-    candidates
 }
 
 /// Prints the cluster that a command acts on, if the command can destroy data or stop nodes.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_server::protocol::model::{Kind, Model, ShapeId};
+use keyrum_types::similar_names;
 use serde_json::{Value, json};
 
 use super::lexer::unquote;
@@ -15,9 +16,6 @@ use crate::formatting::list;
 
 /// The path segment that stands for every item of a list.
 const EVERY_ITEM: &str = "*";
-
-/// The Jaro similarity, from 0 to 1, above which an error message suggests a known name.
-const SUGGESTION_SIMILARITY: f64 = 0.8;
 
 /// The maximum number of choices that an error message lists.
 const LISTED_CHOICES_MAX: usize = 24;
@@ -51,11 +49,8 @@ pub(super) fn unknown_name_error<'k>(
     let mut known: Vec<&str> = known.into_iter().collect();
     known.sort_unstable();
     known.dedup();
-    let similarity = |other: &str| strsim::jaro(&name.to_lowercase(), &other.to_lowercase());
-    let closest = known
-        .iter()
-        .max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
-    match closest.filter(|closest| similarity(closest) > SUGGESTION_SIMILARITY) {
+    let similar = similar_names(name, known.iter().copied());
+    match similar.iter().min_by_key(|similar| similar.len()) {
         Some(closest) => format!("there is no {category} `{name}`; did you mean `{closest}`?"),
         None if category == "variable" => format!(
             "there is no variable `{name}` here; save a result with `{name} = ...` before this line, and outside any `clients` block that has ended"
