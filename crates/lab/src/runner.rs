@@ -486,6 +486,12 @@ impl<'a> Testbed<'a> {
             .map(|(_, task, progress)| (task, progress))
             .unzip();
         let script = ScriptRun::new(self.scenario, &context);
+        if let Some((script, _)) = &script {
+            let arns = processes::principal_arns(&self.cluster.data_dir).await?;
+            for warning in script.set_principals(arns)? {
+                output::print_stderr(&format!("warning: {warning}"));
+            }
+        }
         tasks.extend(
             script
                 .as_ref()

@@ -8,6 +8,7 @@
 //! A line of the form `name = ...` saves its result in a variable, which later lines use as `$name`. A Region is
 //! represented by its index in the topology.
 
+mod callers;
 mod expectation;
 pub mod interpreter;
 mod lexer;
@@ -28,7 +29,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::scenario::{Event, FaultKind, FaultPlan, NodeChoice};
-use crate::workload::api::Caller;
+use callers::NamedCaller;
 use expectation::{Comparison, OutcomePattern};
 pub use raft_state::RaftMember;
 use values::Template;
@@ -152,7 +153,7 @@ struct Call {
     /// The request's parameters, each as a path in the request and a value.
     parameters: Vec<(Vec<String>, Template)>,
     reads: Option<ReadMode>,
-    caller: Caller,
+    caller: NamedCaller,
     attempts: u32,
     /// The acceptable outcomes, one of which must match.
     patterns: Vec<OutcomePattern>,

@@ -52,6 +52,19 @@ pub(super) fn injector(data_dir: &Path) -> Result<FaultInjector, Failure> {
     Ok(FaultInjector::new(RunningCluster::supervised(data_dir)?)?)
 }
 
+/// Returns the ARNs of the users and roles of an experiment's cluster.
+pub(super) async fn principal_arns(data_dir: &Path) -> Result<Vec<String>, Failure> {
+    let cluster = RunningCluster::supervised(data_dir)?;
+    let started = Instant::now();
+    while started.elapsed() < START_TIMEOUT {
+        if let Some(identities) = cluster.identities().await {
+            return Ok(identities.principal_arns());
+        }
+        sleep(super::POLL_INTERVAL).await;
+    }
+    Err("cannot list the roles of the experiment's cluster, because no Region has a quorum; use --keep to see its logs".into())
+}
+
 /// Sends a request to the supervisor of an experiment's cluster.
 pub(super) async fn request(data_dir: &Path, request: Request) -> Result<Reply, Failure> {
     Ok(RunningCluster::supervised(data_dir)?

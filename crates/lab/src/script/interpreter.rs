@@ -61,6 +61,8 @@ pub struct ScriptRun {
     default_reads: ReadMode,
     has_random_faults: bool,
     wait_limit: Duration,
+    /// The ARNs of the users and roles that the cluster has started with.
+    principals: RefCell<Vec<String>>,
     steps: RefCell<Vec<ScriptStep>>,
     /// The outcomes of the calls that were saved under each name, for `count`.
     outcomes: RefCell<BTreeMap<String, Vec<Outcome>>>,
@@ -108,6 +110,7 @@ impl ScriptRun {
                 .unwrap_or(ReadMode::Linearizable),
             has_random_faults,
             wait_limit: base_wait_limit + scenario.settling_allowance(),
+            principals: RefCell::default(),
             steps: RefCell::default(),
             outcomes: RefCell::default(),
             literals: RefCell::default(),
@@ -119,6 +122,12 @@ impl ScriptRun {
             is_over: Cell::new(false),
         };
         Some((Rc::new(run), receiver))
+    }
+
+    /// Sets the ARNs of the cluster's users and roles, checks the script's callers against them, and returns warnings.
+    pub fn set_principals(&self, arns: Vec<String>) -> Result<Vec<String>, String> {
+        self.principals.replace(arns);
+        super::callers::check(&self.script.statements, &self.principals.borrow())
     }
 
     /// Executes the script until it ends or a line fails.

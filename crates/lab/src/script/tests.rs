@@ -130,7 +130,7 @@ fn mistakes_are_rejected_with_their_line() {
         ("us-east-1 CreateKey Tags=[{\n", 4, "closing bracket"),
         ("us-east-1 CreateKey Policy={\n}\nsetle", 6, "`settle`"),
         ("us-east-1 reads=stale ListKeys", 4, "read mode"),
-        ("us-east-1 as=alice ListKeys", 4, "not a caller"),
+        ("us-east-1 as=user/alice ListKeys", 4, "not a caller"),
         ("k=us-east-1 CreateKey", 4, "spaces around"),
         ("$k = us-east-1 CreateKey", 4, "without the $"),
         ("fault cutt us-east-1", 4, "unknown fault kind"),

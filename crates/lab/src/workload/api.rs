@@ -6,6 +6,8 @@ use std::time::Duration;
 use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_consensus::ReadMode;
+use keyrum_server::protocol::query_response::member;
+use keyrum_server::sts::{CREATE_SESSION, percent_encode};
 use keyrum_types::NodeId;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -279,23 +281,35 @@ impl RecordingClient {
             node: None,
             ..request
         };
-        let http = self
-            .request_builder(request, account, "sts")
-            .header("content-type", "application/x-www-form-urlencoded");
-        let form = format!(
-            "Action=AssumeRole&Version=2011-06-15&RoleSessionName=lab&RoleArn=arn:aws:iam::{account}:role/{role}"
-        );
-        let response = self.send(request, http, form).await?;
-        let xml = String::from_utf8_lossy(response.body());
-        let element = |tag: &str| Some(xml.split_once(tag)?.1.split('<').next()?.to_owned());
+        let http = |client: &Self| {
+            client
+                .request_builder(request, account, "sts")
+                .header("content-type", "application/x-www-form-urlencoded")
+        };
+        let path = Vec::from_iter(role.split('/').map(percent_encode)).join("/");
+        let form = |action: &str, parameter: &str| {
+            format!(
+                "Action={action}&Version=2011-06-15&RoleSessionName=lab&{parameter}=arn:aws:iam::{account}:role/{path}"
+            )
+        };
+        let mut response = self
+            .send(request, http(self), form("AssumeRole", "RoleArn"))
+            .await?;
+        // A role that does not trust the root user may trust a service.
+        if response.status() == hyper::StatusCode::FORBIDDEN {
+            response = self
+                .send(request, http(self), form(CREATE_SESSION, "Role"))
+                .await?;
+        }
+        let element = |name| member(response.body(), name);
         let cause = || {
             format!(
                 "cannot assume the role {role}: {}",
-                element("<Message>").unwrap_or_default()
+                element("Message").unwrap_or_default()
             )
         };
-        element("<AccessKeyId>")
-            .zip(element("<SessionToken>"))
+        element("AccessKeyId")
+            .zip(element("SessionToken"))
             .ok_or_else(|| Outcome::NotDone(cause()))
     }
 

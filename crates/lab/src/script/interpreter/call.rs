@@ -42,7 +42,7 @@ impl ScriptClient<'_> {
                 self.evaluate(template, region)?,
             );
         }
-        self.api.caller = call.caller.clone();
+        self.api.caller = call.caller.resolve(&run.principals.borrow());
         // A script does not know about random faults, so the call is retried until they have passed. A `within` line
         // has its own retries.
         let retries_through_faults = run.has_random_faults && statement.within.is_none();

@@ -2,13 +2,14 @@
 
 use keyrum_consensus::ReadMode;
 use keyrum_server::protocol::model::Model;
-use keyrum_types::{AccountId, WrappingAlgorithm};
+use keyrum_types::WrappingAlgorithm;
 
 use super::{Parser, parse_count, parse_setting};
+use crate::script::callers::NamedCaller;
 use crate::script::expectation::OutcomePattern;
 use crate::script::values::{Member, Template, unknown_name_error};
 use crate::script::{Action, Call};
-use crate::workload::api::{Caller, SDK_ATTEMPTS};
+use crate::workload::api::SDK_ATTEMPTS;
 
 /// The highest value of a call's `attempts` setting.
 const ATTEMPTS_MAX: u64 = 100;
@@ -50,7 +51,7 @@ impl Parser<'_> {
             operation: operation.name,
             parameters: Vec::new(),
             reads: None,
-            caller: Caller::default(),
+            caller: NamedCaller::default(),
             attempts: SDK_ATTEMPTS,
             patterns,
             expected_text: expected.map_or("ok".to_owned(), |words| words.join(" ")),
@@ -63,7 +64,7 @@ impl Parser<'_> {
             match parse_setting(word)? {
                 ("reads", mode) => call.reads = Some(parse_read_mode(mode)?),
                 ("attempts", count) => call.attempts = parse_count(count, ATTEMPTS_MAX)? as u32,
-                ("as", caller) => call.caller = parse_caller(caller)?,
+                ("as", caller) => call.caller = NamedCaller::parse(caller)?,
                 (path, value) => {
                     let is_response = false;
                     let member = Member::of(operation.input, path, is_response)
@@ -135,34 +136,4 @@ fn parse_read_mode(name: &str) -> Result<ReadMode, String> {
     ];
     let mode = modes.into_iter().find(|mode| mode.name() == name);
     mode.ok_or_else(|| unknown_name_error("read mode", name, modes.map(ReadMode::name)))
-}
-
-/// Parses an account ID, `role/NAME`, or the ARN of a role or of an account's root.
-fn parse_caller(text: &str) -> Result<Caller, String> {
-    let (account, resource) = match text
-        .strip_prefix("arn:aws:iam::")
-        .and_then(|rest| rest.split_once(':'))
-    {
-        Some((account, resource)) => (Some(account), resource),
-        None if text.starts_with("role/") => (None, text),
-        None => (Some(text), "root"),
-    };
-    let is_name = |name: &&str| {
-        !name.is_empty()
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "_-.@/".contains(c))
-    };
-    let role = resource.strip_prefix("role/").filter(is_name);
-    let is_valid_account = account.is_none_or(|account| account.parse::<AccountId>().is_ok());
-    if is_valid_account && (role.is_some() || resource == "root") {
-        Ok(Caller {
-            account: account.map(str::to_owned),
-            role: role.map(str::to_owned),
-        })
-    } else {
-        Err(format!(
-            "`{text}` is not a caller; use a 12-digit account ID, role/NAME or the ARN of a role"
-        ))
-    }
 }

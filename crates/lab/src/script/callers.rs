@@ -1,0 +1,104 @@
+//! Determines whom a line's `as=CALLER` stands for, given the users and roles that the cluster starts with.
+
+use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName};
+
+use super::{Action, Statement};
+use crate::experiment::DEFAULT_ACCOUNT;
+use crate::workload::api::Caller;
+
+/// The value of `as`.
+#[derive(Debug, Default, PartialEq)]
+pub(super) enum NamedCaller {
+    #[default]
+    DefaultRoot,
+    Root(AccountId),
+    /// A role that need not exist. Without an account, it belongs to the default account.
+    Role(IamName),
+    /// A name alone. It must be that of a role, unless the cluster has no users and roles at all.
+    Bare(IamName),
+}
+
+fn default_account() -> AccountId {
+    DEFAULT_ACCOUNT.parse().expect("the constant has 12 digits")
+}
+
+impl NamedCaller {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        // These would pass for roles with the root user's permissions, which is not what they mean.
+        let is_role = |name: &str| name != "root" && !name.contains(".amazonaws.com");
+        match text.parse() {
+            Ok(PrincipalName::Account(account) | PrincipalName::Root(account)) => {
+                Ok(Self::Root(account))
+            }
+            Ok(PrincipalName::Role(role)) => Ok(Self::Role(role)),
+            Ok(PrincipalName::Bare(name)) if is_role(&name) => Ok(Self::Bare(IamName::bare(&name))),
+            _ => Err(format!(
+                "`{text}` is not a caller that a script can act as; use a 12-digit account ID for its root user, or \
+                 a role: NAME, role/NAME, 111122223333:role/NAME or an ARN"
+            )),
+        }
+    }
+
+    /// Returns the existing role that is meant, or `None` for a root user and in a cluster without users and roles.
+    fn look_up(&self, arns: &[String]) -> Option<Result<IamName, PrincipalError>> {
+        let role = match self {
+            Self::DefaultRoot | Self::Root(_) => return None,
+            Self::Bare(role) => role.clone(),
+            Self::Role(role) => IamName {
+                account: role.account.or(Some(default_account())),
+                ..role.clone()
+            },
+        };
+        (!arns.is_empty()).then(|| role.resolve_role(default_account(), arns))
+    }
+
+    /// Returns the identity to call as. `arns` are those of the cluster's users and roles.
+    pub(super) fn resolve(&self, arns: &[String]) -> Caller {
+        let (account, role) = match self {
+            Self::DefaultRoot => (None, None),
+            Self::Root(account) => (Some(*account), None),
+            Self::Role(written) | Self::Bare(written) => {
+                let found = self.look_up(arns).and_then(Result::ok);
+                // A wrong path stays, so that STS rejects it.
+                let role = found
+                    .as_ref()
+                    .filter(|_| written.path.is_empty())
+                    .unwrap_or(written);
+                (role.account, Some(format!("{}{}", role.path, role.name)))
+            }
+        };
+        Caller {
+            account: account.map(|account| account.to_string()),
+            role,
+        }
+    }
+}
+
+/// Returns a warning for each line that acts as an unknown role. Fails if a name alone does not select one role.
+pub(super) fn check(statements: &[Statement], arns: &[String]) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
+    for Statement { line, action, .. } in statements {
+        if let Action::Repeat(_, block) | Action::Clients(_, block) = action {
+            warnings.extend(check(block, arns)?);
+        } else if let Action::Call(call) = action
+            && let Some(Err(error)) = call.caller.look_up(arns)
+        {
+            let problem = match error {
+                // `keyrum identity list` cannot show a cluster that lasts for one run.
+                PrincipalError::Unknown(name, similar) if similar.is_empty() => {
+                    format!(
+                        "the principal {name} does not exist; correct the name, or add it to the seed or identity file"
+                    )
+                }
+                error => error.to_string(),
+            };
+            if matches!(call.caller, NamedCaller::Bare(_)) {
+                return Err(format!("line {line}: {problem}"));
+            }
+            warnings.push(format!(
+                "line {line} acts as an undeclared role, because {problem}"
+            ));
+        }
+    }
+    Ok(warnings)
+}
