@@ -9,11 +9,11 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, Uri};
 use keyrum_runtime::BoxFuture;
-use keyrum_server::RequestFeed;
 use keyrum_server::http::{EventStream, IncomingRequest};
 use keyrum_server::metrics::RequestMetrics;
 use keyrum_server::paths::{is_console_path, is_navigation_to_root};
 use keyrum_server::protocol::model::OperationModel;
+use keyrum_server::{ApiAction, ApiRequest, RequestFeed};
 use keyrum_types::Operation;
 
 /// The header in which the console's page sends its token.
@@ -56,8 +56,11 @@ pub(crate) fn is_for_console(parts: &Parts) -> bool {
 
 /// Returns whether API faults apply to a request of the page. They apply only to the requests of its encryption form,
 /// which stands for an application. The rest of the console keeps showing and changing the cluster's real state.
-pub(crate) fn meets_api_faults(operation: &OperationModel) -> bool {
-    matches!(operation.id, Operation::Encrypt | Operation::Decrypt)
+pub(crate) fn meets_api_faults(request: &ApiRequest<'_>) -> bool {
+    matches!(
+        request.action,
+        Some(ApiAction::Kms(Operation::Encrypt | Operation::Decrypt))
+    )
 }
 
 /// Returns whether a request is one of the reads that keep the page current, which the request feed omits.

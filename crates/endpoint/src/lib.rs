@@ -1,6 +1,6 @@
 //! The endpoint that clients send KMS and STS requests to. It routes each request to a node of the request's Region.
 //!
-//! There are two implementations, and each is a handler for the HTTP server of `keyrum-server`:
+//! [`FrontEnd`] is the handler for the HTTP server of `keyrum-server`. It has two forms:
 //!
 //! - [`Endpoint`] calls nodes in the same process.
 //! - [`Proxy`] passes requests to nodes in other processes.
@@ -11,8 +11,10 @@
 pub mod api_faults;
 mod client_link_faults;
 pub mod console;
+mod executor;
 mod failover;
 pub mod forward;
+mod front_end;
 pub mod health;
 mod hooks;
 mod in_process;
@@ -26,10 +28,11 @@ mod tests;
 mod unsupported_services;
 mod unverified_caller;
 
+pub use front_end::FrontEnd;
 pub use hooks::{ControlApi, HookResponse, Hooks, RegionGate, hook_response};
-pub use in_process::{Endpoint, EndpointSettings};
+pub use in_process::{Endpoint, EndpointSettings, LocalNodes};
 pub use local_kms::{LocalKmsPort, RequestScope};
 pub use local_regions::{LocalRegions, ServedNode};
-pub use proxy::{MutualTls, Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts};
+pub use proxy::{MutualTls, Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts, RemoteNodes};
 pub use route::LocalStackRoute;
 pub use unsupported_services::SERVICES;

@@ -5,12 +5,13 @@
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, header};
-use keyrum_server::ApiError;
+use keyrum_server::http::IncomingRequest;
 use keyrum_server::paths::{
     LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH, READINESS_PATH,
 };
-use keyrum_server::protocol::model::{Model, OperationModel};
 use keyrum_server::sigv4::SignatureClaim;
+use keyrum_server::{ApiError, ApiRequest, iam};
+use keyrum_types::Operation;
 
 /// The header that names the operation, in KMS and most other AWS services.
 pub(crate) const TARGET_HEADER: HeaderName = HeaderName::from_static("x-amz-target");
@@ -21,9 +22,9 @@ const TARGET_PREFIX: &str = "TrentService.";
 /// The part of the endpoint that handles a request.
 pub(crate) enum Route {
     /// An operation of the KMS API.
-    Kms(&'static OperationModel),
-    /// An action of STS or IAM, which share the endpoint.
-    Sts,
+    Kms(Operation),
+    /// A request in the Query protocol. [`ApiRequest::query`] determines its service, for which it may need the body.
+    Query,
     /// The readiness check, which reports whether requests can be served.
     Health,
     /// The liveness check, which succeeds whenever the process responds.
@@ -88,7 +89,7 @@ impl Route {
             // A presigned URL for GetCallerIdentity, which some applications use to log in. SDKs sign it for POST by
             // default.
             ("/", &Method::GET | &Method::POST) if has_action_in_query(parts) => {
-                return Ok(Self::Sts);
+                return Ok(Self::Query);
             }
             // The usual API request. This arm and the other empty one continue to `from_api_request` below.
             ("/", &Method::POST) => {}
@@ -108,23 +109,39 @@ impl Route {
         Self::from_api_request(parts)
     }
 
-    /// Returns the KMS or STS route of a request, regardless of its path.
+    /// Returns the API route of a request, regardless of its path.
     pub(crate) fn from_api_request(parts: &Parts) -> Result<Self, ApiError> {
-        let Some(target) = parts.headers.get(TARGET_HEADER) else {
-            if is_form(&parts.headers) {
-                return Ok(Self::Sts);
+        match kms_target(parts).and_then(Operation::from_name) {
+            Some(operation) => Ok(Self::Kms(operation)),
+            None if !parts.headers.contains_key(TARGET_HEADER) && is_form(&parts.headers) => {
+                Ok(Self::Query)
             }
-            return Err(ApiError::unknown_operation());
-        };
-        let name = target
-            .to_str()
-            .ok()
-            .and_then(|target| target.strip_prefix(TARGET_PREFIX));
-        let operation = name.and_then(|name| Model::get().operation(name));
-        operation
-            .map(Self::Kms)
-            .ok_or_else(ApiError::unknown_operation)
+            None => Err(ApiError::unknown_operation()),
+        }
     }
+}
+
+/// Classifies a request as an endpoint would, for a handler in front of one. Returns `None` for any other route.
+pub fn classify(request: &IncomingRequest) -> Option<ApiRequest<'_>> {
+    match Route::from_request(&request.parts).ok()? {
+        Route::Kms(operation) => Some(ApiRequest::kms(request, operation)),
+        Route::Query => Some(ApiRequest::query(request)),
+        Route::Health
+        | Route::Liveness
+        | Route::Metrics
+        | Route::Control(_)
+        | Route::LocalStack(_) => None,
+    }
+}
+
+/// Returns the name of the operation in a KMS target header, even if KMS has no such operation.
+pub fn kms_target(parts: &Parts) -> Option<&str> {
+    parts
+        .headers
+        .get(TARGET_HEADER)?
+        .to_str()
+        .ok()?
+        .strip_prefix(TARGET_PREFIX)
 }
 
 /// Returns whether the target header is that of KMS.
@@ -182,8 +199,9 @@ fn route_error(status: u16, message: &'static str) -> ApiError {
 /// Returns whether a request is for a KMS or IAM operation that can write.
 pub fn is_write(parts: &Parts, body: &[u8]) -> bool {
     match Route::from_api_request(parts) {
-        Ok(Route::Kms(operation)) => !operation.id.is_read_only(),
-        _ => keyrum_server::iam::is_write(parts, body),
+        Ok(Route::Kms(operation)) => !operation.is_read_only(),
+        // The signature is ignored, because the proxy drops a presigned one from a request of the console.
+        _ => iam::Request::parse(parts, body).is_ok_and(|request| request.is_write()),
     }
 }
 
@@ -201,8 +219,8 @@ mod tests {
             request = request.header(*name, *value);
         }
         match Route::from_request(&request.body(()).unwrap().into_parts().0) {
-            Ok(Route::Kms(operation)) => Ok(operation.name),
-            Ok(Route::Sts) => Ok("sts"),
+            Ok(Route::Kms(operation)) => Ok(operation.name()),
+            Ok(Route::Query) => Ok("sts"),
             Ok(Route::Health) => Ok("health"),
             Ok(Route::Liveness) => Ok("live"),
             Ok(Route::Metrics) => Ok("metrics"),

@@ -3,52 +3,54 @@
 //! Each run is a *case*: one fault injected at one KMS call. Cases with equal causes are reported as one *finding*. An
 //! *orphan* is a key or grant that was created without the command receiving its ID.
 
-use keyrum_lab::experiment::is_write;
+use keyrum_server::ApiAction;
+use keyrum_types::Operation;
 
 use crate::exploration::Verdict;
 use crate::fault::Fault;
 use crate::observations::SLOW_DELAY;
 use crate::plan::PlannedCall;
+use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
 
-/// The reason why a run with a fault failed. The fields hold the names of the operation, error or Region in the order
+/// The reason why a run with a fault failed. The fields hold the operation, error or Region in the order
 /// in which each variant mentions them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// A retry of this operation created a second key or grant.
-    Duplicate(String),
+    Duplicate(ApiAction),
     /// This operation created a key or grant, but the command never received its ID.
-    Orphan(String),
+    Orphan(ApiAction),
     /// After a fault in this operation, the command created a key that it does not create without faults.
-    ExtraKey(String),
+    ExtraKey(ApiAction),
     /// The command did not retry the call.
     NoRetry,
     /// The retry of this operation failed with this error.
-    RetryRejected(String, String),
+    RetryRejected(ApiAction, String),
     /// The command failed after it had retried this operation successfully.
-    AfterRetry(String),
+    AfterRetry(ApiAction),
     /// A call did not see an earlier write made by this operation.
-    Stale(String),
+    Stale(ApiAction),
     /// The command failed on the transient state that this operation started.
-    Transition(String),
+    Transition(ApiAction),
     /// The command failed over to another Region, where this operation failed with this error.
-    FailoverRejected(String, String),
+    FailoverRejected(ApiAction, String),
     /// The command exceeded the timeout after a fault in this operation.
-    Hang(String),
+    Hang(ApiAction),
     /// This task did not fail over, whichever lasting fault or Region failed it. See [`task`].
-    NoFailover(String),
+    NoFailover(&'static str),
     /// The command failed after this change by an operator, or after a short page that it followed.
     Change(Fault),
     /// The user's check failed after a fault in this operation.
-    CheckFailed(String),
+    CheckFailed(ApiAction),
     /// A test reported that this invariant does not hold.
     Violated(String),
     /// The command reported success, although this operation never succeeded.
-    Ignored(String),
+    Ignored(ApiAction),
     /// The command kept running after the fault had healed, but did not work again.
     NoRecovery,
     /// The command did not request the next page of this operation.
-    StoppedAtPage(String),
+    StoppedAtPage(ApiAction),
     /// The client never stopped waiting for a response.
     NoTimeout,
     /// The command kept retrying a call that could not succeed.
@@ -64,7 +66,7 @@ impl Cause {
         fault: Fault,
         baseline: Leftovers,
     ) -> Option<Self> {
-        let operation = call.matcher.identity.operation.clone();
+        let operation = call.matcher.identity.operation;
         // Orphans count only if there are more of them than without faults.
         let orphans = run
             .orphans
@@ -89,8 +91,8 @@ impl Cause {
         });
         // The first matching cause wins. A command that succeeded can still have left keys or grants behind.
         Some(match (orphan, fault, retry) {
-            (Some(orphan), ..) if orphan.is_duplicate => Self::Duplicate(orphan.operation.clone()),
-            (Some(orphan), ..) if run.succeeded() => Self::Orphan(orphan.operation.clone()),
+            (Some(orphan), ..) if orphan.is_duplicate => Self::Duplicate(orphan.operation),
+            (Some(orphan), ..) if run.succeeded() => Self::Orphan(orphan.operation),
             _ if run.succeeded() && has_extra_key && !fault.is_outage() => {
                 Self::ExtraKey(operation)
             }
@@ -104,12 +106,12 @@ impl Cause {
                 _,
             ) => Self::Change(fault),
             _ if let Some((summary, error)) = error_in_other_region => {
-                Self::FailoverRejected(summary.operation.clone(), error.clone())
+                Self::FailoverRejected(summary.operation, error.clone())
             }
             _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
             _ if fault.is_lasting() => Self::NoFailover(task(operation)),
             (_, Fault::StaleRead, _) => {
-                Self::Stale(call.matcher.identity.depends_on.clone().unwrap_or_default())
+                Self::Stale(call.matcher.identity.depends_on.unwrap_or(operation))
             }
             (_, Fault::SlowTransition, _) => Self::Transition(operation),
             (_, _, None) => Self::NoRetry,
@@ -137,11 +139,11 @@ impl Cause {
         match self {
             Self::Duplicate(operation) => format!(
                 "a retry of {operation} leaves a duplicate {}",
-                created_resource(operation)
+                created_resource(*operation)
             ),
             Self::Orphan(operation) => format!(
                 "a failed {operation} leaves a {} that the command does not know of",
-                created_resource(operation)
+                created_resource(*operation)
             ),
             Self::ExtraKey(operation) => {
                 format!("a fault in {operation} makes the command create a duplicate key")
@@ -203,12 +205,7 @@ impl Cause {
                 "{operation} was executed, but its connection was reset before the response."
             ),
             Fault::StaleRead => {
-                let write = call
-                    .matcher
-                    .identity
-                    .depends_on
-                    .as_deref()
-                    .unwrap_or_default();
+                let write = call.matcher.identity.depends_on.map_or("", ApiAction::name);
                 format!(
                     "{operation} did not see the {write} before it, until the command had waited."
                 )
@@ -290,7 +287,9 @@ impl Cause {
     /// Returns advice on how to fix the command.
     fn advice(&self, fault: Fault) -> &'static str {
         match self {
-            Self::Duplicate(operation) | Self::Orphan(operation) if operation == "CreateGrant" => {
+            Self::Duplicate(operation) | Self::Orphan(operation)
+                if *operation == Operation::CreateGrant =>
+            {
                 "A grant that nobody tracks is never revoked. Give the grant a Name, which makes CreateGrant idempotent."
             }
             Self::Duplicate(_) | Self::Orphan(_) => {
@@ -305,7 +304,7 @@ impl Cause {
                 "It never repeated the call. Enable the SDK's retries, or retry with backoff."
             }
             Self::RetryRejected(operation, _)
-                if !is_write(operation) || !matches!(fault, Fault::ErrorAfter | Fault::Reset) =>
+                if !operation.is_write() || !matches!(fault, Fault::ErrorAfter | Fault::Reset) =>
             {
                 "The first attempt changed nothing, so the retry's error has another cause. Check that the retry sends \
                  the same request, and that it handles the same errors as the first attempt."
@@ -313,13 +312,13 @@ impl Cause {
             Self::RetryRejected(..) => {
                 "The first attempt had already taken effect. After this error, check whether the state is the one you wanted."
             }
-            Self::AfterRetry(operation) if !is_write(operation) => {
+            Self::AfterRetry(operation) if !operation.is_write() => {
                 "Check that the command uses the result of the retry, and forgets the first error."
             }
             Self::AfterRetry(_) => {
                 "Check for code that assumes that each call is executed exactly once."
             }
-            Self::Stale(write) if write == "CreateGrant" => {
+            Self::Stale(write) if *write == Operation::CreateGrant => {
                 "AWS KMS is eventually consistent. Pass the grant token until the grant has propagated, or retry with backoff."
             }
             Self::Stale(_) => {
@@ -384,11 +383,11 @@ impl Cause {
 
 /// Returns the task that an operation is part of. A keyring encrypts with GenerateDataKey in one Region and with Encrypt
 /// in the others, and all of these calls fail for one reason.
-fn task(operation: String) -> String {
-    if operation == "Encrypt" || operation.starts_with("GenerateDataKey") {
-        return "encryption".to_owned();
+fn task(operation: ApiAction) -> &'static str {
+    if properties(operation).work == Work::Encrypts {
+        return "encryption";
     }
-    operation
+    operation.name()
 }
 
 /// Returns advice for an error of the Region that the command failed over to.
@@ -416,9 +415,9 @@ fn failover_advice(error: &str) -> &'static str {
 }
 
 /// Returns the kind of resource that an operation creates.
-fn created_resource(operation: &str) -> &'static str {
+fn created_resource(operation: ApiAction) -> &'static str {
     match operation {
-        "CreateGrant" => "grant",
+        ApiAction::Kms(Operation::CreateGrant) => "grant",
         _ => "key",
     }
 }
@@ -434,7 +433,8 @@ mod tests {
             ("AccessDeniedException", "replica's policy"),
             ("NotFoundException", "its alias"),
         ] {
-            let cause = Cause::FailoverRejected("Decrypt".to_owned(), error.to_owned());
+            let cause =
+                Cause::FailoverRejected(ApiAction::Kms(Operation::Decrypt), error.to_owned());
             assert!(
                 cause.advice(Fault::OutageRefused).contains(expected),
                 "{error}"

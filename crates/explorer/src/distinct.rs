@@ -116,7 +116,8 @@ mod tests {
 
     /// Returns the IDs of the distinct calls among these Encrypt requests.
     fn ids(requests: &[Value]) -> Vec<String> {
-        let observe = |input| RunTracker::default().observe("us-east-1", "Encrypt", "test", input);
+        let encrypt = keyrum_server::ApiAction::Kms(keyrum_types::Operation::Encrypt);
+        let observe = |input| RunTracker::default().observe("us-east-1", encrypt, "test", input);
         let run: Vec<_> = requests.iter().map(observe).collect();
         let stable_values = Arc::new(StableValues::from_baselines(&run, &run));
         let calls = distinct_calls([&run, &run], &stable_values, 1);

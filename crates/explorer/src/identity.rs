@@ -11,12 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyrum_lab::experiment::is_write;
-use keyrum_types::hex;
+use keyrum_server::ApiAction;
+use keyrum_types::{Operation, hex};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
 use crate::dependency::CallSummary;
+use crate::properties::properties;
 
 /// The request members that name a key, by precedence.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "TargetKeyId", "SourceKeyId", "DestinationKeyId"];
@@ -35,7 +36,7 @@ pub(crate) struct ObservedCall {
     pub(crate) agent: String,
     pub(crate) exchange: Exchange,
     /// The latest write that the call depends on, as its position in the run and its operation.
-    pub(crate) depends_on: Option<(usize, String)>,
+    pub(crate) depends_on: Option<(usize, ApiAction)>,
 }
 
 /// The circumstances and the outcome of a call. None of them counts for its identity.
@@ -77,9 +78,8 @@ impl ObservedCall {
     /// Returns whether this call certainly does the work of an earlier one. Equal requests to generate or create
     /// something have different results, so only the SDK's ID shows that one of them is a retry.
     pub(crate) fn repeats(&self, earlier: &Self) -> bool {
-        let (own, operation) = (&self.exchange, &self.summary.operation);
-        let has_new_result = operation.starts_with("Generate") && operation != "GenerateMac"
-            || operation == "CreateKey";
+        let own = &self.exchange;
+        let has_new_result = properties(self.summary.operation).has_new_result;
         self.is_retried_by(earlier)
             && (own.invocation.is_some() && own.invocation == earlier.exchange.invocation
                 || !has_new_result && own.body_hash == earlier.exchange.body_hash)
@@ -111,7 +111,7 @@ impl RunTracker {
     pub(crate) fn observe(
         &self,
         region: &str,
-        operation: &str,
+        operation: ApiAction,
         access_key: &str,
         input: &Value,
     ) -> ObservedCall {
@@ -129,7 +129,7 @@ impl RunTracker {
         };
         let summary = CallSummary {
             region: region.to_owned(),
-            operation: operation.to_owned(),
+            operation,
             key,
             alias: input["AliasName"].as_str().or(by_alias).map(str::to_owned),
             access_key: access_key.to_owned(),
@@ -166,7 +166,7 @@ impl RunTracker {
         let mut writes = self.writes.iter().rev();
         let dependency = writes.find(|(_, write)| summary.depends_on(write));
         ObservedCall {
-            depends_on: dependency.map(|(position, write)| (*position, write.operation.clone())),
+            depends_on: dependency.map(|(position, write)| (*position, write.operation)),
             summary,
             parameters,
             fixed_keys,
@@ -193,14 +193,15 @@ impl RunTracker {
             self.aliases
                 .insert((summary.region.clone(), alias.clone()), key.clone());
         }
-        if let ("CreateKey", Some(key)) = (summary.operation.as_str(), &summary.key) {
+        if let (ApiAction::Kms(Operation::CreateKey), Some(key)) = (summary.operation, &summary.key)
+        {
             let mut parameters = observed.parameters.clone();
             // This marker distinguishes a key that the run created without parameters from a key that already existed.
             parameters.insert(("new".to_owned(), String::new()));
             self.created.insert(key.clone(), parameters);
             self.key_order.push(key.clone());
         }
-        if let Some(position) = position.filter(|_| is_write(&summary.operation)) {
+        if let Some(position) = position.filter(|_| summary.operation.is_write()) {
             self.writes.push((position, summary));
         }
     }
@@ -251,10 +252,10 @@ fn collect_parameters(member: &str, value: &Value, parameters: &mut Parameters) 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CallIdentity {
     pub(crate) region: String,
-    pub(crate) operation: String,
+    pub(crate) operation: ApiAction,
     parameters: Parameters,
     /// The operation of the write that the call depends on.
-    pub(crate) depends_on: Option<String>,
+    pub(crate) depends_on: Option<ApiAction>,
 }
 
 impl CallIdentity {
@@ -265,7 +266,7 @@ impl CallIdentity {
 
     /// Returns a hash of this many bytes, in hexadecimal.
     pub(crate) fn hash(&self, bytes: usize) -> String {
-        let depends_on = self.depends_on.as_deref().unwrap_or_default();
+        let depends_on = self.depends_on.map_or("", ApiAction::name);
         short_hash(depends_on, &self.parameters, bytes)
     }
 
@@ -356,12 +357,9 @@ impl StableValues {
         };
         CallIdentity {
             region: observed.summary.region.clone(),
-            operation: observed.summary.operation.clone(),
+            operation: observed.summary.operation,
             parameters: observed.parameters.iter().map(stable).collect(),
-            depends_on: observed
-                .depends_on
-                .as_ref()
-                .map(|(_, operation)| operation.clone()),
+            depends_on: observed.depends_on.map(|(_, operation)| operation),
         }
     }
 }
@@ -432,28 +430,29 @@ mod tests {
         for name in names {
             let key = format!("{name}{random}");
             let arn = format!("arn:aws:kms:us-east-1:000000000000:key/{key}");
-            let mut call = |operation: &str, input: Value, response: Value| {
-                let observed = tracker.observe("us-east-1", operation, "test", &input);
+            let mut call = |operation, input: Value, response: Value| {
+                let observed =
+                    tracker.observe("us-east-1", ApiAction::Kms(operation), "test", &input);
                 tracker.record_success(Some(calls.len()), &observed, &response);
                 calls.push(observed);
             };
             let tags = json!([{ "TagKey": "run", "TagValue": random }]);
             call(
-                "CreateKey",
+                Operation::CreateKey,
                 json!({ "Description": name, "Tags": tags }),
                 json!({ "KeyMetadata": { "KeyId": key } }),
             );
             for item in 0..3 {
                 let context = json!({ "item": format!("item-{item}") });
                 call(
-                    "Encrypt",
+                    Operation::Encrypt,
                     json!({ "KeyId": arn, "EncryptionContext": context }),
                     json!({}),
                 );
             }
-            call("DescribeKey", json!({ "KeyId": key }), json!({}));
-            call("DisableKey", json!({ "KeyId": key }), json!({}));
-            call("DescribeKey", json!({ "KeyId": key }), json!({}));
+            call(Operation::DescribeKey, json!({ "KeyId": key }), json!({}));
+            call(Operation::DisableKey, json!({ "KeyId": key }), json!({}));
+            call(Operation::DescribeKey, json!({ "KeyId": key }), json!({}));
         }
         calls
     }

@@ -17,18 +17,17 @@ use keyrum_control::controller::LocalCluster;
 use keyrum_control::faults::{FaultInjector, FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
 use keyrum_control::propagation;
-use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog, query_operation};
+use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog};
 use keyrum_endpoint::hook_response;
-use keyrum_lab::experiment::is_write;
-use keyrum_lab::runner::recording_endpoint::{body_bytes, credentials, operation};
+use keyrum_endpoint::route::classify;
+use keyrum_lab::runner::recording_endpoint::body_bytes;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::http::client::exchange;
 use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, cancellable};
 use keyrum_server::metrics::error_of;
-use keyrum_server::protocol::model::Model;
-use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::sts;
+use keyrum_server::{ApiAction, ApiRequest, ApiService, sts};
+use keyrum_types::Operation;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -37,12 +36,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::ClusterAddress;
-use crate::dependency::{assumes_role, reverses_earlier_call, starts_transition};
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
 use crate::observations::{Action, RunObservations, SLOW_DELAY};
 use crate::operator::Operator;
 use crate::page;
+use crate::properties::{Work, properties};
 
 /// A call whose User-Agent contains this text is a set-up call, and never gets a fault.
 const SETUP_AGENT: &str = "keyrum-setup";
@@ -94,7 +93,9 @@ pub(crate) struct Effects {
 /// A call in progress. If it is dropped without a response, its client has stopped waiting.
 struct ApiCall<'i> {
     interceptor: &'i Interceptor,
-    request: IncomingRequest,
+    request: &'i ApiRequest<'i>,
+    /// Whether the call must not see the explorer's lag, which is meant for another call.
+    is_exempt_from_lag: bool,
     /// The request's parameters, with the secrets redacted.
     input: Value,
     observed: ObservedCall,
@@ -120,15 +121,15 @@ type HttpResponse = Response<Full<Bytes>>;
 
 impl Interceptor {
     /// Handles a KMS call or one that assumes a role: records it, forwards it to the cluster, and injects a fault if one is due.
-    async fn handle_call(&self, operation: &str, mut request: IncomingRequest) -> HttpResponse {
-        let body: Value = match sts::parameter(&request.parts, &request.body, "RoleArn")
-            .filter(|_| assumes_role(operation))
+    async fn handle_call(&self, operation: ApiAction, request: &ApiRequest<'_>) -> HttpResponse {
+        let body: Value = match sts::parameter(&request.http.parts, &request.http.body, "RoleArn")
+            .filter(|_| properties(operation).work == Work::AssumesRole)
         {
             Some(arn) => json!({ "RoleName": arn.rsplit('/').next() }),
-            None => serde_json::from_slice(&request.body).unwrap_or_default(),
+            None => serde_json::from_slice(&request.http.body).unwrap_or_default(),
         };
         let input = self.recorder.redact(&body);
-        let mut observed = self.observe(operation, &request, &input);
+        let mut observed = self.observe(operation, request, &input);
         let data = body["Plaintext"].as_str().or(body["Message"].as_str());
         observed.exchange.data_hash =
             data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
@@ -146,24 +147,16 @@ impl Interceptor {
         if ends_transient {
             self.clear_fault().await;
         }
-        // The lag must affect only the planned call. A request that chooses its read mode is exempt.
-        if first_fault == Some(Fault::StaleRead) && action != Action::Inject(Fault::StaleRead) {
-            let header = request.parts.headers.entry("x-keyrum-consistency");
-            header.or_insert(HeaderValue::from_static("linearizable"));
-        }
-        let ticket = Model::get().operation(operation).map(|operation| {
-            let claim = SignatureClaim::parse(&request.parts).ok().flatten();
-            let region = observed.summary.region.parse().ok();
-            self.effects
-                .log
-                .begin(operation, region.as_ref(), &request.body, claim.as_ref())
-        });
+        let region = observed.summary.region.parse().ok();
+        let ticket = self.effects.log.begin(request, region.as_ref());
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
             self.effects.log.set_fault(ticket, FAULT_NUMBER);
         }
         let mut call = ApiCall {
             interceptor: self,
             request,
+            is_exempt_from_lag: first_fault == Some(Fault::StaleRead)
+                && action != Action::Inject(Fault::StaleRead),
             input,
             observed,
             position,
@@ -190,7 +183,8 @@ impl Interceptor {
             .unwrap_or(status.as_str());
         let error = (!status.is_success()).then(|| error.to_owned());
         let mut observations = lock(&self.observations);
-        observations.keys_created += usize::from(operation == "CreateKey" && error.is_none());
+        observations.keys_created +=
+            usize::from(operation == Operation::CreateKey && error.is_none());
         if let Some(position) = position {
             observations.end_call(position, error, self.started_at.elapsed());
         }
@@ -198,8 +192,17 @@ impl Interceptor {
     }
 
     /// Describes a request and its client.
-    fn observe(&self, operation: &str, request: &IncomingRequest, input: &Value) -> ObservedCall {
-        let (access_key, region) = credentials(&request.parts).unwrap_or(("", &self.first_region));
+    fn observe(
+        &self,
+        operation: ApiAction,
+        request: &ApiRequest<'_>,
+        input: &Value,
+    ) -> ObservedCall {
+        let (access_key, region) = match request.claim() {
+            Some(claim) => (claim.access_key(), claim.region()),
+            None => ("", self.first_region.as_str()),
+        };
+        let request = request.http;
         let mut observed = lock(&self.observations)
             .tracker
             .observe(region, operation, access_key, input);
@@ -223,13 +226,21 @@ impl Interceptor {
 
     /// Executes a call, and records its effects.
     async fn execute(&self, call: &ApiCall<'_>) -> HttpResponse {
-        let operation = call.observed.summary.operation.as_str();
+        let operation = call.observed.summary.operation;
         let complete_page = lock(&self.effects.complete_page).clone();
         if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
             lock(&self.observations).has_unread_page = false;
             return json_response(&complete);
         }
-        let response = self.forward(&call.request).await;
+        let mut parts = call.request.http.parts.clone();
+        // A request that chooses its read mode does not lag.
+        if call.is_exempt_from_lag {
+            let header = parts.headers.entry("x-keyrum-consistency");
+            header.or_insert(HeaderValue::from_static("linearizable"));
+        }
+        let response = self
+            .forward(Request::from_parts(parts, call.request.http.body.clone()))
+            .await;
         let (succeeded, body) = (response.status().is_success(), json_body(&response).await);
         let ends_transient = {
             let mut observations = lock(&self.observations);
@@ -237,11 +248,12 @@ impl Interceptor {
                 observations
                     .tracker
                     .record_success(call.position, &call.observed, &body);
-                observations.keys_discarded += usize::from(operation == "ScheduleKeyDeletion");
+                observations.keys_discarded +=
+                    usize::from(operation == Operation::ScheduleKeyDeletion);
             }
             if let Some(position) = call.position {
                 let exchange = &mut observations.calls[position].exchange;
-                exchange.succeeded = succeeded && is_write(operation);
+                exchange.succeeded = succeeded && operation.is_write();
                 exchange.has_items = page::can_shorten(&call.input, &body);
             }
             observations.look_for_transient_state(call.position, operation, &body)
@@ -250,7 +262,7 @@ impl Interceptor {
             self.clear_fault().await;
         }
         // Without this, timing would determine whether the next call observes the transient state.
-        if succeeded && starts_transition(operation) {
+        if succeeded && properties(operation).starts_transition {
             self.deliver_messages().await;
         }
         response
@@ -258,7 +270,7 @@ impl Interceptor {
 
     /// Returns the response to a call that gets a fault.
     async fn execute_with_fault(&self, call: &ApiCall<'_>, fault: Fault) -> HttpResponse {
-        let is_sts = assumes_role(&call.observed.summary.operation);
+        let is_sts = call.request.service == ApiService::Sts;
         let error = |of_kms: &str, of_sts: &str| {
             ApiFaultEffect::Error(if is_sts { of_sts } else { of_kms }.to_owned())
         };
@@ -290,7 +302,13 @@ impl Interceptor {
             }
             Fault::StaleRead => return self.execute(call).await,
             Fault::SlowTransition => {
-                self.inject(FaultSpec::Hold { key: None }).await;
+                let pending_rotations =
+                    call.observed.summary.operation == Operation::RotateKeyOnDemand;
+                self.inject(FaultSpec::Hold {
+                    key: None,
+                    pending_rotations,
+                })
+                .await;
                 return self.execute(call).await;
             }
             Fault::ShortPage => {
@@ -309,10 +327,14 @@ impl Interceptor {
             .as_ref()
             .is_some_and(|response| response.status().is_success());
         match (
-            effect.injected_error(FAULT_NUMBER, &call.observed.summary.operation, took_effect),
+            effect.injected_error(
+                FAULT_NUMBER,
+                call.observed.summary.operation.name(),
+                took_effect,
+            ),
             replaced,
         ) {
-            (Some(injected), _) => injected.respond(&call.request, None),
+            (Some(injected), _) => injected.respond(call.request, None),
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
         }
@@ -360,7 +382,7 @@ impl Interceptor {
             *lock(&self.effects.disabled_key) = Some(operator);
         }
         let is_change_first =
-            fault == Fault::KeyDisabled || reverses_earlier_call(&summary.operation);
+            fault == Fault::KeyDisabled || properties(summary.operation).work == Work::Reverses;
         match response.filter(|_| !is_change_first) {
             Some(response) => response,
             None => self.execute(call).await,
@@ -518,13 +540,13 @@ impl Interceptor {
             }
             _ => {}
         }
-        self.forward(&request).await
+        self.forward(Request::from_parts(request.parts, request.body))
+            .await
     }
 
     /// Forwards a request to the cluster. If that fails, the client's connection is reset.
-    async fn forward(&self, request: &IncomingRequest) -> HttpResponse {
+    async fn forward(&self, mut request: Request<Bytes>) -> HttpResponse {
         let forwarded = async {
-            let mut request = Request::from_parts(request.parts.clone(), request.body.clone());
             let target = request
                 .uri()
                 .path_and_query()
@@ -577,15 +599,13 @@ fn user_agent(request: &IncomingRequest) -> String {
 impl Handler for Interceptor {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
-            let sts_operation = || {
-                query_operation(&request)
-                    .map(|known| known.name.to_owned())
-                    .filter(|name| assumes_role(name))
-            };
-            match operation(&request.parts).or_else(sts_operation) {
-                Some(operation) => self.handle_call(&operation, request).await,
-                None => self.handle_control(request).await,
+            if let Some(call) = classify(&request)
+                && let Some(operation) = call.action
+                && properties(operation).work != Work::Unexplored
+            {
+                return self.handle_call(operation, &call).await;
             }
+            self.handle_control(request).await
         })
     }
 }

@@ -31,6 +31,7 @@ mod options;
 mod page;
 mod pattern;
 mod plan;
+mod properties;
 mod runner;
 mod selectors;
 mod session;

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use keyrum_lab::experiment::is_write;
+use keyrum_server::ApiAction;
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use crate::fault::Fault;
@@ -147,7 +148,7 @@ impl RunObservations {
         state.waited = state.waited.map(|waited| waited + pause);
         // The lag would hide this write too.
         let is_new_write =
-            is_write(&call.summary.operation) && !self.calls[position].is_retried_by(call);
+            call.summary.operation.is_write() && !self.calls[position].is_retried_by(call);
         state.is_over = state.waited >= Some(TRANSIENT_WAIT)
             || self.calls.len() > position + TRANSIENT_CALLS_MAX
             || state.is_lagging && is_new_write;
@@ -193,7 +194,7 @@ impl RunObservations {
     pub(crate) fn look_for_transient_state(
         &mut self,
         position: Option<usize>,
-        operation: &str,
+        operation: ApiAction,
         body: &Value,
     ) -> bool {
         let is_held = |state: &&mut FaultState| {
@@ -204,6 +205,14 @@ impl RunObservations {
         };
         let store = &body["CustomKeyStores"][0]["ConnectionState"];
         let state = body["KeyMetadata"]["KeyState"].as_str().or(store.as_str());
+        // During a rotation, a call that uses or reports the current material meets the old one.
+        let is_rotation = held.position.is_some_and(|start| {
+            self.calls[start].summary.operation == Operation::RotateKeyOnDemand
+        });
+        let shows_material = body.get("CiphertextBlob").is_some()
+            || body.get("PrivateKeyCiphertextBlob").is_some()
+            || body["KeyMetadata"].get("CurrentKeyMaterialId").is_some()
+                && operation == Operation::DescribeKey;
         // An error counts too, because KMS rejects many calls during a transition. So does a call that reports on key
         // rotations.
         let is_transient = body.get("__type").is_some()
@@ -212,7 +221,8 @@ impl RunObservations {
                 Some("Creating" | "Updating" | "CONNECTING" | "DISCONNECTING")
             )
             || body.get("OnDemandRotationStartDate").is_some()
-            || operation == "ListKeyRotations";
+            || operation == Operation::ListKeyRotations
+            || is_rotation && shows_material;
         if is_transient && position.is_some() && position != held.position {
             held.waited.get_or_insert_default();
             self.saw_transient_state = true;
@@ -349,15 +359,18 @@ mod tests {
 
     /// Makes calls, each an operation with an SDK's ID and a time in milliseconds, with a fault at Encrypt. Returns
     /// which of them got the fault.
-    fn faulted(fault: Fault, calls: &[(&str, &str, u64)]) -> Vec<bool> {
-        let run = |case: Option<&PlannedCase>, calls: &[(&str, &str, u64)]| {
+    fn faulted(fault: Fault, calls: &[(Operation, &str, u64)]) -> Vec<bool> {
+        let run = |case: Option<&PlannedCase>, calls: &[(Operation, &str, u64)]| {
             let mut observations = RunObservations::new(RunTracker::default(), case);
             let mut faulted = Vec::new();
             for (position, (operation, invocation, at_ms)) in calls.iter().enumerate() {
                 let input = json!({ "KeyId": "k" });
-                let mut call = observations
-                    .tracker
-                    .observe("us-east-1", operation, "test", &input);
+                let mut call = observations.tracker.observe(
+                    "us-east-1",
+                    ApiAction::Kms(*operation),
+                    "test",
+                    &input,
+                );
                 call.exchange.at = Duration::from_millis(*at_ms);
                 call.exchange.invocation = Some((*invocation).to_owned());
                 observations
@@ -383,10 +396,10 @@ mod tests {
     #[test]
     fn a_burst_outlasts_the_retries_of_one_call() {
         let calls = [
-            ("EnableKey", "a", 0),
-            ("Encrypt", "b", 1),
-            ("Encrypt", "b", 9000),
-            ("Encrypt", "c", 9001),
+            (Operation::EnableKey, "a", 0),
+            (Operation::Encrypt, "b", 1),
+            (Operation::Encrypt, "b", 9000),
+            (Operation::Encrypt, "c", 9001),
         ];
         assert_eq!(faulted(Fault::Burst, &calls), [false, true, true, false]);
     }
@@ -395,10 +408,10 @@ mod tests {
     #[test]
     fn a_stale_read_lasts_until_the_command_has_waited() {
         let calls = [
-            ("EnableKey", "a", 0),
-            ("Encrypt", "b", 900),
-            ("Encrypt", "c", 905),
-            ("Encrypt", "d", 1200),
+            (Operation::EnableKey, "a", 0),
+            (Operation::Encrypt, "b", 900),
+            (Operation::Encrypt, "c", 905),
+            (Operation::Encrypt, "d", 1200),
         ];
         assert_eq!(
             faulted(Fault::StaleRead, &calls),

@@ -7,10 +7,11 @@ use std::str::FromStr;
 
 use keyrum_control::Failure;
 use keyrum_endpoint::api_faults::operation_named;
-use keyrum_types::text;
+use keyrum_server::ApiAction;
+use keyrum_types::{Operation, text};
 
-use crate::dependency::{assumes_role, is_cryptographic};
 use crate::fault::Fault;
+use crate::properties::{Work, properties};
 
 /// The pattern for all cryptographic operations.
 pub const CRYPTOGRAPHIC: &str = "cryptographic";
@@ -30,7 +31,13 @@ impl FromStr for CallPattern {
                     .to_owned(),
             ),
         };
-        if !operation.contains('*') && operation != CRYPTOGRAPHIC && !assumes_role(operation) {
+        let is_explored = |action: ApiAction| {
+            action.name() == operation && properties(action).work != Work::Unexplored
+        };
+        if !operation.contains('*')
+            && operation != CRYPTOGRAPHIC
+            && !ApiAction::all().any(is_explored)
+        {
             operation_named(operation).map_err(|error| error.to_string())?;
         }
         Ok(Self(text.to_owned()))
@@ -60,7 +67,9 @@ impl CallPattern {
         let skipped = usize::from(!self.0.contains('/'));
         let mut parts = self.0.split('/').zip(id.split('/').skip(skipped));
         parts.all(|(pattern, part)| {
-            glob(pattern, part) || pattern == CRYPTOGRAPHIC && is_cryptographic(part)
+            glob(pattern, part)
+                || pattern == CRYPTOGRAPHIC
+                    && Operation::from_name(part).is_some_and(Operation::is_cryptographic)
         })
     }
 }

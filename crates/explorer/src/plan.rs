@@ -7,16 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_lab::experiment::is_write;
+use keyrum_server::ApiAction;
+use keyrum_types::Operation;
 
 use crate::ExploreOptions;
-use crate::dependency::{
-    assumes_role, is_cryptographic, needs_primary, reverses_earlier_call, starts_transition,
-};
 use crate::distinct::{CallMatcher, DistinctCall, distinct_calls};
 use crate::fault::Fault;
 use crate::identity::{CallIdentity, CallShape, ObservedCall, StableValues, short_hash};
 use crate::pattern::any_matches;
+use crate::properties::{Work, properties};
 
 /// The number of clients that are told apart only by their connections. A command may open one for every call.
 const CONNECTIONS_MAX: usize = 2;
@@ -128,7 +127,7 @@ impl<'r> Planner<'r> {
                     _ if is_new_client => (format!("-client{}", connections.len()), &Fault::ALL),
                     // A failure in the middle of a loop can leave other harm than one at its start.
                     2 if self.options.check.is_some()
-                        || is_cryptographic(&call.matcher.identity.operation) =>
+                        || properties(call.matcher.identity.operation).is_cryptographic() =>
                     {
                         (
                             ".2".to_owned(),
@@ -234,9 +233,11 @@ impl<'r> Planner<'r> {
                     Fault::OutageRefused => {
                         options.check.is_some() || any_matches(&options.must_fail_over, &id)
                     }
-                    Fault::ErrorAfter => is_write(&observed.summary.operation),
+                    Fault::ErrorAfter => observed.summary.operation.is_write(),
                     Fault::StaleRead => hidden_write.is_some(),
-                    Fault::SlowTransition => starts_transition(&observed.summary.operation),
+                    Fault::SlowTransition => {
+                        properties(observed.summary.operation).starts_transition
+                    }
                     Fault::SessionExpired => uses_own_session(run, position),
                     Fault::ShortPage => observed.exchange.has_items,
                     Fault::Silence => {
@@ -289,34 +290,32 @@ impl<'r> Planner<'r> {
     /// Returns whether an operator's change applies to a call. Nobody else changes what the command manages itself.
     fn can_change(&mut self, fault: Fault, run: &[ObservedCall], position: usize) -> bool {
         let call = &run[position].summary;
-        let operation = call.operation.as_str();
-        let manages = |text: &str| {
-            let mut own = run
-                .iter()
-                .filter(|other| other.summary.operation.contains(text));
+        let row = properties(call.operation);
+        let manages = |is_match: fn(ApiAction) -> bool| {
+            let mut own = run.iter().filter(|other| is_match(other.summary.operation));
             own.any(|other| !self.is_excluded(other))
         };
-        let uses_key = is_cryptographic(operation) && operation != "GenerateRandom";
+        let uses_key = row.uses_key();
         let is_noticeable = position + 1 < run.len() || self.options.check.is_some();
         match fault {
             Fault::AliasMoved => {
                 call.alias.is_some()
-                    && (uses_key || matches!(operation, "DescribeKey" | "GetPublicKey"))
-                    && (is_noticeable || reverses_earlier_call(operation))
-                    && !manages("CreateAlias")
-                    && !manages("UpdateAlias")
+                    && (uses_key || matches!(row.work, Work::DescribesKey | Work::ExportsKey))
+                    && (is_noticeable || row.work == Work::Reverses)
+                    && !manages(|other| other == Operation::CreateAlias)
+                    && !manages(|other| other == Operation::UpdateAlias)
             }
             Fault::KeyRotated => {
-                (operation == "Encrypt" || operation.starts_with("GenerateDataKey"))
+                row.work == Work::Encrypts
                     && is_noticeable
-                    && !manages("Rotat")
+                    && !manages(|other| properties(other).concerns_rotation)
                     && self.rotated.insert(call.alias.clone().or(call.key.clone()))
             }
             Fault::PrimaryMoved => {
-                needs_primary(operation)
+                row.needs_primary
                     && call.key.as_ref().is_some_and(|key| key.starts_with("mrk-"))
-                    && !manages("CreateKey")
-                    && !manages("UpdatePrimaryRegion")
+                    && !manages(|other| other == Operation::CreateKey)
+                    && !manages(|other| other == Operation::UpdatePrimaryRegion)
             }
             _ => uses_key,
         }
@@ -327,7 +326,7 @@ impl<'r> Planner<'r> {
 fn uses_own_session(run: &[ObservedCall], position: usize) -> bool {
     let has_assumed = run[..position]
         .iter()
-        .any(|call| assumes_role(&call.summary.operation));
+        .any(|call| properties(call.summary.operation).work == Work::AssumesRole);
     has_assumed && run[position].summary.access_key.starts_with("ASIA")
 }
 

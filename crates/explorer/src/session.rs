@@ -27,6 +27,7 @@ use keyrum_lab::runner::{initial_state, left_behind, processes, program};
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
+use keyrum_server::ApiAction;
 use keyrum_server::http::{Handler, IncomingRequest, Options, Server};
 use keyrum_server::paths::LOCALSTACK_RESET;
 use tokio::sync::{mpsc, oneshot};
@@ -78,7 +79,7 @@ pub(crate) struct CommandRun {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Orphan {
     /// The operation that created the orphan: CreateKey or CreateGrant.
-    pub(crate) operation: String,
+    pub(crate) operation: ApiAction,
     /// Whether a retry created a second key or grant.
     pub(crate) is_duplicate: bool,
 }
@@ -471,9 +472,11 @@ impl ExploreSession {
             .into_iter();
         let orphans = findings
             .filter(|finding| finding.calls.len() > 1)
-            .map(|finding| Orphan {
-                operation: experiment.calls[finding.calls[0]].operation.clone(),
-                is_duplicate: finding.calls.len() > 2,
+            .filter_map(|finding| {
+                Some(Orphan {
+                    operation: ApiAction::Kms(experiment.calls[finding.calls[0]].kms_operation()?),
+                    is_duplicate: finding.calls.len() > 2,
+                })
             });
         (orphans.collect(), experiment.calls)
     }

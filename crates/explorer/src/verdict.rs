@@ -9,16 +9,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyrum_lab::experiment::is_write;
-
 use crate::ExploreOptions;
 use crate::cause::Cause;
-use crate::dependency::{is_cryptographic, is_essential_write};
 use crate::exploration::Verdict;
 use crate::fault::Fault;
 use crate::identity::{CallShape, ObservedCall};
 use crate::pattern::any_matches;
 use crate::plan::{PlannedCall, PlannedCase};
+use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
 use crate::test_reports::{TestFailure, TestReports};
 
@@ -57,7 +55,7 @@ impl VerdictRules<'_> {
         }
         // A second fault does not make the harm of the first one a new finding.
         let first_case = case.call.parent.as_ref().unwrap_or(case);
-        let operation = || first_case.call.matcher.identity.operation.clone();
+        let operation = || first_case.call.matcher.identity.operation;
         let failed_check = run
             .failed_check
             .as_ref()
@@ -146,7 +144,7 @@ impl VerdictRules<'_> {
     /// Returns the harm that the calls of a run reveal.
     fn visible_harm(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> Option<Cause> {
         let (call, calls) = (&case.call, &run.observations.calls);
-        let operation = call.matcher.identity.operation.clone();
+        let operation = call.matcher.identity.operation;
         if case.fault == Fault::ShortPage && run.observations.has_unread_page {
             return Some(Cause::StoppedAtPage(operation));
         }
@@ -173,19 +171,20 @@ impl VerdictRules<'_> {
             &calls[faulted].summary,
             stable_values.shape(&calls[faulted]),
         );
-        let is_key_use =
-            |operation: &str| is_cryptographic(operation) && operation != "GenerateRandom";
+        let is_key_use = |operation| properties(operation).uses_key();
         let is_substitute = |(position, other): (usize, &ObservedCall)| {
-            let operation = other.summary.operation.as_str();
+            let operation = other.summary.operation;
             let is_new = !self.usual_calls.contains_key(&stable_values.shape(other));
             // A call that the command always makes in another Region is a redundant copy only if it has the same data.
             let is_elsewhere = operation == own.operation
                 && other.summary.region != own.region
                 && (is_new || other.exchange.data_hash == calls[faulted].exchange.data_hash);
             // A lookup in an error handler does not do the work of a cryptographic operation or of a write.
-            let can_do_work = match own.operation.as_str() {
-                own if is_key_use(own) => is_key_use(operation) || operation == "GetPublicKey",
-                own if is_write(own) => is_write(operation) || is_key_use(operation),
+            let can_do_work = match own.operation {
+                own if is_key_use(own) => {
+                    is_key_use(operation) || properties(operation).work == Work::ExportsKey
+                }
+                own if own.is_write() => operation.is_write() || is_key_use(operation),
                 _ => true,
             };
             let is_fallback = position > faulted && is_new && can_do_work;
@@ -220,7 +219,7 @@ impl VerdictRules<'_> {
         {
             return false;
         }
-        match own.operation.as_str() {
+        match own.operation {
             operation if is_key_use(operation) => true,
             // The other calls of error handling, such as a cleanup, are often only an attempt.
             _ if call
@@ -230,14 +229,14 @@ impl VerdictRules<'_> {
             {
                 false
             }
-            "GenerateRandom" => false,
-            operation if is_essential_write(operation) => true,
+            operation if properties(operation).work == Work::GeneratesRandom => false,
+            operation if properties(operation).is_essential_write => true,
             // A lookup or a label is optional if the command reports the failure, or does its work without it.
             _ => {
                 let mut later = calls[faulted..].iter();
                 !mentions_failure(run)
                     && !later
-                        .any(|call| call.exchange.succeeded && is_key_use(&call.summary.operation))
+                        .any(|call| call.exchange.succeeded && is_key_use(call.summary.operation))
             }
         }
     }

@@ -32,10 +32,10 @@ use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Form, Format, Member, Members};
 use crate::sigv4::SignatureClaim;
 use call::Call;
-use operations::Operation;
+pub use operations::Operation;
 pub use upstream::{UpstreamWrite, classify_upstream_write};
 
-const API_VERSION: &str = "2010-05-08";
+pub(crate) const API_VERSION: &str = "2010-05-08";
 const NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 
 /// The kind of entity that an operation acts on.
@@ -104,26 +104,6 @@ struct KindMembers {
     id: &'static str,
 }
 
-/// Returns the names of the IAM operations that Keyrum implements.
-pub fn operation_names() -> impl Iterator<Item = &'static str> {
-    operations::names()
-}
-
-/// Returns whether a request of the Query protocol is for IAM.
-pub fn is_iam_request(parts: &Parts, body: &[u8]) -> bool {
-    match SignatureClaim::parse(parts) {
-        Ok(Some(claim)) => claim.service() == "iam",
-        _ => query::form(parts, body)
-            .get("Version")
-            .is_some_and(|version| version == API_VERSION),
-    }
-}
-
-/// Returns whether a request is for an IAM operation that Keyrum implements and that writes.
-pub fn is_write(parts: &Parts, body: &[u8]) -> bool {
-    Request::parse(parts, body).is_ok_and(|request| request.is_write())
-}
-
 /// A request for an IAM operation that Keyrum implements. Its parameters are validated when it is executed.
 pub struct Request {
     operation: &'static Operation,
@@ -141,16 +121,15 @@ impl Request {
     }
 
     fn from_form(parts: &Parts, mut form: Form) -> Result<Self, ApiError> {
+        let operation = Operation::of_form(&form);
         let Some(action) = form.remove("Action") else {
             return Err(ApiError::client(
                 "MissingAction",
                 "The request must name an Action.",
             ));
         };
-        let is_known_version = form
-            .remove("Version")
-            .is_none_or(|version| version == API_VERSION);
-        let operation = operations::find(&action).filter(|_| is_known_version).ok_or_else(|| {
+        form.remove("Version");
+        let operation = operation.ok_or_else(|| {
             let message = format!(
                 "Keyrum does not implement the IAM operation {action:.64}. It serves users, groups, roles, instance \
                  profiles, access keys, policies and tags in version {API_VERSION} of the API. For the rest of IAM, \
@@ -174,7 +153,7 @@ impl Request {
 
     /// Returns whether the operation writes.
     pub fn is_write(&self) -> bool {
-        !self.name().starts_with("Get") && !self.name().starts_with("List")
+        self.operation.is_write()
     }
 
     /// Returns the known parameters as JSON, for an audit record. None of them is a secret.

@@ -8,6 +8,7 @@
 //! handlers for the KMS API are in `keyrum-endpoint`.
 
 pub mod admin;
+mod api_request;
 pub mod audit;
 mod backend;
 pub mod explain;
@@ -26,6 +27,7 @@ pub use admin::{
     Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest,
     history, recovery_body, recovery_record,
 };
+pub use api_request::{ApiAction, ApiRequest, ApiService};
 pub use backend::Backend;
 pub use http::secret_token::SecretToken;
 pub use metrics::{

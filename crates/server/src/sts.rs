@@ -15,6 +15,7 @@ use keyrum_service::{
     TemporaryCredentials,
 };
 
+mod action;
 mod web_identity;
 
 use crate::http::RequestUid;
@@ -27,6 +28,7 @@ use crate::service_call;
 use crate::sigv4::{AcceptedCredentials, iso_date};
 
 pub use crate::protocol::query::{Format, escape, percent_encode};
+pub use action::StsAction;
 pub use web_identity::WebIdentity;
 
 /// The only version of the STS API.
@@ -35,8 +37,8 @@ const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// The error name for an unknown action.
 pub const INVALID_ACTION: &str = "InvalidAction";
 
-/// Keyrum's own action, which assumes a role as the AWS service that the role trusts.
-pub const CREATE_SESSION: &str = "KeyrumCreateSession";
+/// The name of [`StsAction::KeyrumCreateSession`].
+pub const CREATE_SESSION: &str = StsAction::KeyrumCreateSession.name();
 
 /// The result of GetCallerIdentity.
 pub struct CallerIdentity {
@@ -50,7 +52,7 @@ pub struct CallerIdentity {
 
 /// A parsed STS request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum Request {
     /// Returns the caller's identity.
     GetCallerIdentity,
     /// Starts a session of a role.
@@ -61,21 +63,29 @@ pub enum Action {
     GetSessionToken(GetSessionTokenInput),
 }
 
-impl Action {
-    /// Returns the action's name in the API.
+impl Request {
+    /// Returns the name under which metrics and audit records list the request.
     pub fn name(&self) -> &'static str {
+        let action = match self {
+            Self::GetCallerIdentity => StsAction::GetCallerIdentity,
+            Self::AssumeRole(_) => StsAction::AssumeRole,
+            Self::AssumeRoleWithWebIdentity(..) => StsAction::AssumeRoleWithWebIdentity,
+            Self::GetSessionToken(_) => StsAction::GetSessionToken,
+        };
+        action.name()
+    }
+
+    /// Returns the parameters of the role session that the request starts, if it starts one.
+    pub fn role_session(&mut self) -> Option<&mut AssumeRoleInput> {
         match self {
-            Self::GetCallerIdentity => "GetCallerIdentity",
-            Self::AssumeRole(_) => "AssumeRole",
-            Self::AssumeRoleWithWebIdentity(..) => "AssumeRoleWithWebIdentity",
-            Self::GetSessionToken(_) => "GetSessionToken",
+            Self::AssumeRole(input) | Self::AssumeRoleWithWebIdentity(input, _) => Some(input),
+            Self::GetCallerIdentity | Self::GetSessionToken(_) => None,
         }
     }
 
     /// Returns the action without the claims that nothing verifies, unless the endpoint accepts any caller anyway.
     pub fn limited_to(mut self, accepted: AcceptedCredentials) -> Result<Self, ApiError> {
-        let (Self::AssumeRole(input) | Self::AssumeRoleWithWebIdentity(input, _)) = &mut self
-        else {
+        let Some(input) = self.role_session() else {
             return Ok(self);
         };
         match (accepted, &mut input.applicant) {
@@ -183,30 +193,33 @@ pub fn parameter(parts: &Parts, body: &[u8], name: &str) -> Option<String> {
 }
 
 /// Parses an STS request.
-pub fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
+pub fn parse(parts: &Parts, body: &[u8]) -> Result<Request, ApiError> {
     let form = form(parts, body);
     let member = |name: &str| form.get(name).map_or("", String::as_str);
-    match (member("Action"), member("Version")) {
-        ("GetCallerIdentity", "" | API_VERSION) => Ok(Action::GetCallerIdentity),
-        ("AssumeRole", "" | API_VERSION) => parse_assume_role(&form).map(Action::AssumeRole),
-        ("AssumeRoleWithWebIdentity", "" | API_VERSION) => {
+    let (action, version) = (member("Action"), member("Version"));
+    match StsAction::of_form(&form) {
+        Some(StsAction::GetCallerIdentity) => Ok(Request::GetCallerIdentity),
+        Some(StsAction::AssumeRole) => parse_assume_role(&form).map(Request::AssumeRole),
+        Some(StsAction::AssumeRoleWithWebIdentity) => {
             let identity = WebIdentity::parse(member("WebIdentityToken"))?;
             let input = identity.apply_to(parse_assume_role(&form)?);
-            Ok(Action::AssumeRoleWithWebIdentity(input, identity))
+            Ok(Request::AssumeRoleWithWebIdentity(input, identity))
         }
-        (CREATE_SESSION, "" | API_VERSION) => parse_create_session(&form).map(Action::AssumeRole),
-        ("GetSessionToken", "" | API_VERSION) => {
+        Some(StsAction::KeyrumCreateSession) => {
+            parse_create_session(&form).map(Request::AssumeRole)
+        }
+        Some(StsAction::GetSessionToken) => {
             reject_mfa(&form)?;
-            Ok(Action::GetSessionToken(GetSessionTokenInput {
+            Ok(Request::GetSessionToken(GetSessionTokenInput {
                 duration_seconds: parse_number(&form, "DurationSeconds")?,
                 token_bytes_min: parse_number(&form, "MinimumSessionTokenSize")?,
             }))
         }
-        ("", _) => Err(ApiError::client(
+        None if action.is_empty() => Err(ApiError::client(
             "MissingAction",
             "The request must name an Action.",
         )),
-        (action, version) => Err(ApiError::client(
+        None => Err(ApiError::client(
             INVALID_ACTION,
             format!("Could not find operation {action} for version {version}"),
         )),
@@ -406,7 +419,7 @@ mod tests {
 
     use super::*;
 
-    fn parse_request(uri: &str, body: &str) -> Result<Action, ApiError> {
+    fn parse_request(uri: &str, body: &str) -> Result<Request, ApiError> {
         let parts = hyper::Request::builder()
             .uri(uri)
             .body(())
@@ -419,7 +432,7 @@ mod tests {
     /// Parses a request, and asserts that it is GetCallerIdentity unless it is rejected. The error is the error's name.
     fn parse_get_caller_identity(uri: &str, body: &str) -> Result<(), &'static str> {
         let action = parse_request(uri, body).map_err(|error| error.code)?;
-        assert_eq!(action, Action::GetCallerIdentity);
+        assert_eq!(action, Request::GetCallerIdentity);
         Ok(())
     }
 
@@ -474,7 +487,7 @@ mod tests {
             external_id: Some("x".to_owned()),
             ..AssumeRoleInput::default()
         };
-        assert_eq!(parse_request("/", form), Ok(Action::AssumeRole(expected)));
+        assert_eq!(parse_request("/", form), Ok(Request::AssumeRole(expected)));
         for (more, code) in [
             ("PolicyArns.member.2.Arn=x", "MalformedInput"),
             ("TransitiveTagKeys.member.x=a", "MalformedInput"),
@@ -495,7 +508,7 @@ mod tests {
         let duration_seconds = Some(900);
         assert_eq!(
             session,
-            Ok(Action::GetSessionToken(GetSessionTokenInput {
+            Ok(Request::GetSessionToken(GetSessionTokenInput {
                 duration_seconds,
                 token_bytes_min: None
             }))

@@ -15,11 +15,10 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_runtime::lock;
+use keyrum_server::ApiRequest;
 use keyrum_server::http::Breakage;
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
-use keyrum_server::protocol::model::OperationModel;
-use keyrum_server::sigv4::SignatureClaim;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
@@ -118,14 +117,10 @@ impl CallFilter {
 impl CallLog {
     /// Logs the start of a call, and returns a ticket for [`Self::end`]. A ticket is the call's position since the
     /// endpoint started, so unlike the call's number it stays unique across resets.
-    pub fn begin(
-        &self,
-        operation: &OperationModel,
-        region: Option<&Region>,
-        body: &[u8],
-        claim: Option<&SignatureClaim<'_>>,
-    ) -> u64 {
-        let members = match json::parse(body) {
+    /// Returns `None` for STS and IAM, whose calls are not logged.
+    pub fn begin(&self, request: &ApiRequest<'_>, region: Option<&Region>) -> Option<u64> {
+        let (operation, claim) = (request.kms_operation()?, request.claim());
+        let members = match json::parse(&request.http.body) {
             Some(Value::Object(members)) => members,
             _ => Vec::new(),
         };
@@ -136,7 +131,7 @@ impl CallLog {
         let mut contexts = ["EncryptionContext", "SourceEncryptionContext"].iter();
         let context = contexts.find_map(|member| json::find(&members, member));
         // `push` assigns the number.
-        self.push(LoggedCall {
+        Some(self.push(LoggedCall {
             number: 0,
             operation: operation.name.into(),
             region: region.cloned(),
@@ -147,7 +142,7 @@ impl CallLog {
             status: None,
             error: None,
             fault: None,
-        })
+        }))
     }
 
     /// Numbers and appends a call, drops the oldest calls beyond [`BYTES_MAX`], and returns the call's ticket.

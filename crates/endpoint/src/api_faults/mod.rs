@@ -35,8 +35,6 @@ pub use definition::{
     ActiveApiFault, ApiFault, ApiFaultEffect, ApiFaultInjection, InvalidApiFault, operation_named,
     operations_selected_by,
 };
-pub use intercept::query_operation;
-pub(crate) use intercept::{intercept, intercept_query};
 pub(crate) use key_and_caller::KeyAndCallerNames;
 pub use key_and_caller::can_name_key;
 pub use operations::ApiOperation;

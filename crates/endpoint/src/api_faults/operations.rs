@@ -4,8 +4,9 @@
 
 use std::sync::LazyLock;
 
-use keyrum_server::iam;
-use keyrum_server::protocol::model::Model;
+use keyrum_server::ApiAction;
+use keyrum_server::protocol::model::OperationModel;
+use keyrum_server::sts::StsAction;
 
 /// An error's name and its HTTP status.
 type ErrorKind = (&'static str, u16);
@@ -35,26 +36,49 @@ const QUERY_ERRORS: [ErrorKind; 7] = [
 
 const REGION_DISABLED: ErrorKind = ("RegionDisabledException", 403);
 
-/// The operations of STS, each with its own errors.
-const STS_OPERATIONS: [(&str, &[ErrorKind]); 4] = [
-    ("AssumeRole", &[REGION_DISABLED]),
-    (
-        "AssumeRoleWithWebIdentity",
-        &[
-            REGION_DISABLED,
-            ("IDPCommunicationError", 400),
-            ("IDPRejectedClaim", 403),
-            ("InvalidIdentityToken", 400),
-        ],
-    ),
-    ("GetCallerIdentity", &[]),
-    ("GetSessionToken", &[REGION_DISABLED]),
-];
-
 /// The errors of IAM writes that do not depend on the operation's entities.
 const IAM_WRITE_ERRORS: [ErrorKind; 2] = [("ConcurrentModification", 409), ("LimitExceeded", 409)];
 
-/// An operation of KMS, STS or IAM. No two of them have the same name.
+/// Returns the errors that AWS can return for an action, or `None` if no fault affects the action.
+fn errors_of(action: ApiAction) -> Option<Vec<ErrorKind>> {
+    Some(match action {
+        ApiAction::Kms(operation) => {
+            let own = OperationModel::of(operation).errors.iter();
+            let own = own.map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
+            KMS_ERRORS.into_iter().chain(own).collect()
+        }
+        ApiAction::Sts(action) => {
+            let own: &[ErrorKind] = match action {
+                StsAction::AssumeRole | StsAction::GetSessionToken => &[REGION_DISABLED],
+                StsAction::AssumeRoleWithWebIdentity => &[
+                    REGION_DISABLED,
+                    ("IDPCommunicationError", 400),
+                    ("IDPRejectedClaim", 403),
+                    ("InvalidIdentityToken", 400),
+                ],
+                StsAction::GetCallerIdentity => &[],
+                // It is part of a test's set-up.
+                StsAction::KeyrumCreateSession => return None,
+            };
+            [&QUERY_ERRORS, &[("InternalFailure", 500)][..], own].concat()
+        }
+        ApiAction::Iam(_) => {
+            let own = if action.is_write() {
+                &IAM_WRITE_ERRORS[..]
+            } else {
+                &[]
+            };
+            [
+                &QUERY_ERRORS,
+                &[("ServiceFailure", 500), ("NoSuchEntity", 404)][..],
+                own,
+            ]
+            .concat()
+        }
+    })
+}
+
+/// An [`ApiAction`] under the names by which a fault selects it.
 #[derive(Debug)]
 pub struct ApiOperation {
     /// The service: `kms`, `sts` or `iam`.
@@ -69,38 +93,14 @@ impl ApiOperation {
     /// Returns all operations, those of KMS first.
     pub(super) fn all() -> &'static [Self] {
         static ALL: LazyLock<Vec<ApiOperation>> = LazyLock::new(|| {
-            let kms = Model::get().operations().iter().map(|operation| {
-                let own = operation
-                    .errors
-                    .iter()
-                    .map(|error| (error.name, if error.is_server_error { 500 } else { 400 }));
-                ApiOperation {
-                    service: "kms",
-                    name: operation.name,
-                    errors: KMS_ERRORS.into_iter().chain(own).collect(),
-                }
-            });
-            let sts = STS_OPERATIONS.into_iter().map(|(name, own)| ApiOperation {
-                service: "sts",
-                name,
-                errors: [&QUERY_ERRORS, &[("InternalFailure", 500)][..], own].concat(),
-            });
-            let iam = iam::operation_names().map(|name| {
-                let is_read = name.starts_with("Get") || name.starts_with("List");
-                let own = if is_read { &[][..] } else { &IAM_WRITE_ERRORS };
-                let errors = [
-                    &QUERY_ERRORS,
-                    &[("ServiceFailure", 500), ("NoSuchEntity", 404)][..],
-                    own,
-                ]
-                .concat();
-                ApiOperation {
-                    service: "iam",
-                    name,
-                    errors,
-                }
-            });
-            kms.chain(sts).chain(iam).collect()
+            let operation = |action: ApiAction| {
+                Some(ApiOperation {
+                    service: action.service().name(),
+                    name: action.name(),
+                    errors: errors_of(action)?,
+                })
+            };
+            ApiAction::all().filter_map(operation).collect()
         });
         &ALL
     }

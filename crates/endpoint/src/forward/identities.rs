@@ -21,7 +21,8 @@ use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::http::IncomingRequest;
 use keyrum_server::iam::UpstreamWrite;
 use keyrum_server::protocol::form::form_pairs;
-use keyrum_server::sts::{self, Action};
+use keyrum_server::protocol::query_response::{account_in, member};
+use keyrum_server::sts;
 use keyrum_server::{ApiError, iam};
 use keyrum_types::AccountId;
 
@@ -154,8 +155,8 @@ impl Upstream {
         let Some(arn) = parameter(request, "RoleArn").filter(|_| self.iam.is_some()) else {
             return false;
         };
-        let name = arn.rsplit('/').next().unwrap_or_default().bytes();
-        let encoded: String = name.map(|byte| format!("%{byte:02X}")).collect();
+        let name = arn.rsplit('/').next().unwrap_or_default();
+        let encoded = sts::percent_encode(name);
         let form = format!("Action=GetRole&RoleName={encoded}");
         let response = self.read_iam(&request.parts, &form, STS_TIMEOUT).await;
         response.is_some_and(|response| response.status().is_success())
@@ -205,7 +206,7 @@ impl Upstream {
             && !request.parts.headers.contains_key("x-amz-security-token")
             && matches!(
                 sts::parse(&request.parts, &request.body),
-                Ok(Action::GetSessionToken(_))
+                Ok(sts::Request::GetSessionToken(_))
             );
         if !is_undeclared_root {
             return None;
@@ -246,24 +247,4 @@ fn parameter(request: &IncomingRequest, name: &str) -> Option<String> {
     );
     let mut pairs = form_pairs(&body).chain(form_pairs(query.unwrap_or_default()));
     pairs.find(|pair| pair.0 == name).map(|pair| pair.1)
-}
-
-/// Returns the account of the first ARN in a response.
-fn account_in(response: &[u8]) -> Option<AccountId> {
-    member(response, "Arn")?.split(':').nth(4)?.parse().ok()
-}
-
-/// Returns the text of the first member with this name in an XML or JSON response of the Query protocol. It is only for
-/// IDs and ARNs, whose characters need no escapes.
-fn member(response: &[u8], name: &str) -> Option<String> {
-    let text = std::str::from_utf8(response).ok()?;
-    let value = match text.split_once(&format!("<{name}>")) {
-        Some((_, rest)) => rest.split_once('<')?.0,
-        None => text
-            .split_once(&format!("\"{name}\""))?
-            .1
-            .split('"')
-            .nth(1)?,
-    };
-    Some(value.trim().to_owned())
 }

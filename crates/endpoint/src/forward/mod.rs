@@ -23,7 +23,7 @@ use keyrum_runtime::{BoxFuture, Network};
 use keyrum_server::http::{Destination, Forwarder, RelayedBody, RequestBody, RequestUid};
 use keyrum_server::paths::{LOCALSTACK_HEALTH, is_console_path};
 use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiError, iam, sts};
+use keyrum_server::{ApiError, ApiService};
 use tokio::time::timeout;
 
 use self::connections::Connections;
@@ -196,24 +196,24 @@ impl Forwarder for Upstream {
             claim.as_ref().map(SignatureClaim::service),
             Route::from_request(parts),
         ) {
-            (Some("sts"), Ok(Route::Sts)) => Destination::DependsOnBody,
-            (Some("iam"), Ok(Route::Sts)) if self.iam.is_some() => Destination::Own,
+            (Some("sts"), Ok(Route::Query)) => Destination::DependsOnBody,
+            (Some("iam"), Ok(Route::Query)) if self.iam.is_some() => Destination::Own,
             (Some("kms" | "sts"), _) => Destination::Own,
             (Some(_), _) | (None, Err(_)) => Destination::Upstream,
             // An unsigned S3 request may name its bucket in the host.
             _ if parts.headers.contains_key(TARGET_HEADER) || host.contains(".s3") => {
                 Destination::Upstream
             }
-            (None, Ok(Route::Sts)) => Destination::DependsOnBody,
+            (None, Ok(Route::Query)) => Destination::DependsOnBody,
             (None, Ok(_)) => Destination::Own,
         }
     }
 
     fn is_own(&self, parts: &Parts, body: &[u8]) -> bool {
-        let is_unknown =
-            |error: ApiError| [sts::INVALID_ACTION, "MissingAction"].contains(&error.code);
+        let claim = SignatureClaim::parse(parts).ok().flatten();
+        let (service, action) = ApiService::of_query(parts, body, claim.as_ref());
         // The handler passes IAM requests on.
-        iam::is_iam_request(parts, body) || !sts::parse(parts, body).is_err_and(is_unknown)
+        service == ApiService::Iam || action.is_some()
     }
 
     fn forward(

@@ -8,47 +8,48 @@ use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_consensus::ReadMode;
 use keyrum_server::audit::QueryCall;
-use keyrum_server::http::IncomingRequest;
-use keyrum_server::metrics::RequestTimer;
-use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiError, iam};
+use keyrum_server::metrics::{RequestMetrics, RequestTimer};
+use keyrum_server::{ApiError, ApiRequest, iam};
 use keyrum_service::{AuditTrace, RequestContext};
 use keyrum_state::Caller;
 use keyrum_types::AccountId;
 
-use super::Endpoint;
+use super::LocalNodes;
 use crate::failover::Attempt;
 use crate::local_regions::ChosenNode;
 use crate::{console, unverified_caller};
 
-impl Endpoint {
+impl LocalNodes {
     /// Executes an IAM request and returns the HTTP response, unless the upstream serves IAM. Records the
     /// request in the metrics.
-    pub(super) async fn respond_to_iam(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
+    pub(super) async fn respond_to_iam(
+        &self,
+        request: &ApiRequest<'_>,
+        metrics: &RequestMetrics,
+    ) -> Response<Full<Bytes>> {
         if let Some(upstream) = self
             .upstream
             .as_ref()
-            .filter(|_| !console::is_for_console(&request.parts))
+            .filter(|_| !console::is_for_console(&request.http.parts))
         {
             let apply = |response, account| {
                 Box::pin(self.apply_upstream_iam(request, response, account)) as _
             };
             let can_apply = async { self.first_region_node().await?.node.check_iam_writable() };
-            return upstream.forward_iam(request, can_apply, apply).await;
+            return upstream.forward_iam(request.http, can_apply, apply).await;
         }
         let mut timer = RequestTimer::unknown();
         let result = self.execute_iam(request, &mut timer).await;
-        self.request_metrics
-            .record(&timer, result.as_ref().err().map(|error| error.code));
-        result.unwrap_or_else(|error| iam::error_response(&error, request.id))
+        metrics.record(&timer, result.as_ref().err().map(|error| error.code));
+        result.unwrap_or_else(|error| request.error_response(&error))
     }
 
     async fn execute_iam(
         &self,
-        request: &IncomingRequest,
+        request: &ApiRequest<'_>,
         timer: &mut RequestTimer,
     ) -> Result<Response<Full<Bytes>>, ApiError> {
-        let parsed = iam::Request::parse(&request.parts, &request.body)?;
+        let parsed = iam::Request::parse(&request.http.parts, &request.http.body)?;
         timer.set_operation(parsed.name());
         let chosen = self.first_region_node().await?;
         timer.set_region(&chosen.region);
@@ -57,7 +58,7 @@ impl Endpoint {
             let work = self.execute_iam_on_node(&attempt.chosen, &parsed, request);
             match attempt.run(&self.regions, work).await {
                 ControlFlow::Break(result) => {
-                    return Ok(iam::http_response(parsed.name(), result?, request.id));
+                    return Ok(iam::http_response(parsed.name(), result?, request.http.id));
                 }
                 ControlFlow::Continue(next) => attempt = next,
             }
@@ -76,22 +77,22 @@ impl Endpoint {
         &self,
         chosen: &ChosenNode,
         parsed: &iam::Request,
-        request: &IncomingRequest,
+        request: &ApiRequest<'_>,
     ) -> Result<iam::Output, ApiError> {
-        let claim = SignatureClaim::parse(&request.parts)?;
-        chosen.cross_link_to_node(request).await?;
+        request.checked_claim()?;
+        chosen.cross_link_to_node(request.http).await?;
         // IAM reads the latest state. The read mode only decides whether a new caller is visible yet.
         let context = self
-            .authenticate(request, claim.as_ref(), chosen, self.settings.consistency)
+            .authenticate(request, chosen, self.settings.consistency)
             .await?;
         let result = chosen.node.iam(&context, parsed).await;
         if let Some(audit) = &chosen.audit {
             let call = QueryCall {
-                service: "iam",
+                service: request.service.name(),
                 read_only: !parsed.is_write(),
                 action: parsed.name(),
                 role: None,
-                request,
+                request: request.http,
                 context: &context,
                 parameters: &parsed.for_audit(),
                 response: &[],
@@ -101,7 +102,7 @@ impl Endpoint {
         }
         let length = 0;
         chosen
-            .cross_link_to_client(request, length, parsed.is_write())
+            .cross_link_to_client(request.http, length, parsed.is_write())
             .await?;
         result
     }
@@ -110,19 +111,16 @@ impl Endpoint {
     /// is the account that the upstream used, if known.
     async fn apply_upstream_iam(
         &self,
-        incoming: &IncomingRequest,
+        incoming: &ApiRequest<'_>,
         response_xml: Bytes,
         account: Option<AccountId>,
     ) -> Result<(), ApiError> {
-        let request =
-            iam::Request::accepted_upstream(&incoming.parts, &incoming.body, &response_xml)?;
-        let selected = || {
-            SignatureClaim::parse(&incoming.parts)
-                .ok()??
-                .access_key()
-                .parse()
-                .ok()
-        };
+        let request = iam::Request::accepted_upstream(
+            &incoming.http.parts,
+            &incoming.http.body,
+            &response_xml,
+        )?;
+        let selected = || incoming.claim()?.access_key().parse().ok();
         let account = account
             .or_else(selected)
             .unwrap_or(self.settings.default_account);

@@ -6,37 +6,39 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_consensus::ReadMode;
-use keyrum_server::ApiError;
 use keyrum_server::audit::QueryCall;
-use keyrum_server::http::IncomingRequest;
-use keyrum_server::metrics::RequestTimer;
-use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::sts::{self, Action};
+use keyrum_server::metrics::{RequestMetrics, RequestTimer};
+use keyrum_server::sts::{self, Request};
+use keyrum_server::{ApiError, ApiRequest};
 use keyrum_service::{Applicant, AssumeRoleInput};
 
-use super::Endpoint;
+use super::LocalNodes;
 use crate::failover::Attempt;
 use crate::local_regions::ChosenNode;
 use crate::{console, unsupported_services};
 
-impl Endpoint {
+impl LocalNodes {
     /// Executes an STS request and returns the HTTP response. Records the request in the metrics.
-    pub(super) async fn respond_to_sts(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
-        let format = sts::Format::from_accept_header(&request.parts.headers);
+    pub(super) async fn respond_to_sts(
+        &self,
+        request: &ApiRequest<'_>,
+        metrics: &RequestMetrics,
+    ) -> Response<Full<Bytes>> {
+        let format = sts::Format::from_accept_header(&request.http.parts.headers);
         let mut timer = RequestTimer::unknown();
         let result = self.execute_sts(request, &mut timer).await;
-        self.request_metrics
-            .record(&timer, result.as_ref().err().map(|error| error.code));
+        metrics.record(&timer, result.as_ref().err().map(|error| error.code));
         match result {
-            Ok(response) => sts::http_response(&response, request.id, format),
+            Ok(response) => sts::http_response(&response, request.http.id, format),
             Err(error) => {
                 if let Some(upstream) = &self.upstream
-                    && let Some(response) = upstream.session_token(request, &error).await
+                    && let Some(response) = upstream.session_token(request.http, &error).await
                 {
                     return response;
                 }
-                let error = unsupported_services::clarify_invalid_action(&request.parts, error);
-                sts::error_response(&error, request.id, format)
+                let error =
+                    unsupported_services::clarify_invalid_action(&request.http.parts, error);
+                sts::error_response(&error, request.http.id, format)
             }
         }
     }
@@ -44,45 +46,40 @@ impl Endpoint {
     /// Chooses a node and executes an STS request on it, failing over to another node if necessary.
     async fn execute_sts(
         &self,
-        request: &IncomingRequest,
+        request: &ApiRequest<'_>,
         timer: &mut RequestTimer,
     ) -> Result<sts::StsResponse, ApiError> {
-        let parse =
-            || sts::parse(&request.parts, &request.body)?.limited_to(self.settings.credentials);
+        let parse = || {
+            sts::parse(&request.http.parts, &request.http.body)?
+                .limited_to(self.settings.credentials)
+        };
         let mut action = parse()?;
         timer.set_operation(action.name());
-        let claim = SignatureClaim::parse(&request.parts)?;
         let mode = self.settings.consistency;
         let any_node = mode > ReadMode::Lease;
-        let chosen = self
-            .choose_node(request, claim.as_ref(), "sts", any_node)
-            .await?;
+        let chosen = self.choose_node(request, any_node).await?;
         timer.set_region(&chosen.region);
-        let (upstream_access_key, is_known_upstream) = match (&action, &self.upstream) {
-            (
-                Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _),
-                Some(upstream),
-            ) if !console::is_for_console(&request.parts)
-                && !matches!(input.applicant, Applicant::TrustedService(_)) =>
+        let (upstream_access_key, is_known_upstream) = match (action.role_session(), &self.upstream)
+        {
+            (Some(input), Some(upstream))
+                if !console::is_for_console(&request.http.parts)
+                    && !matches!(input.applicant, Applicant::TrustedService(_)) =>
             {
                 (
-                    upstream.session_access_key(request).await,
-                    upstream.has_role(request).await,
+                    upstream.session_access_key(request.http).await,
+                    upstream.has_role(request.http).await,
                 )
             }
             _ => (None, false),
         };
-        // No STS action changes the state.
-        let (is_read, client_time_left) = (true, None);
-        let mut attempt = Attempt::first(chosen, is_read, client_time_left);
+        let client_time_left = None;
+        let mut attempt = Attempt::first(chosen, !request.is_write(), client_time_left);
         loop {
-            if let Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _) =
-                &mut action
-            {
+            if let Some(input) = action.role_session() {
                 input.access_key.clone_from(&upstream_access_key);
                 input.is_known_upstream = is_known_upstream;
             }
-            let work = self.execute_sts_on_node(&attempt.chosen, action, request, claim.as_ref());
+            let work = self.execute_sts_on_node(&attempt.chosen, action, request);
             match attempt.run(&self.regions, work).await {
                 ControlFlow::Break(result) => return result,
                 ControlFlow::Continue(next) => attempt = next,
@@ -96,16 +93,15 @@ impl Endpoint {
     async fn execute_sts_on_node(
         &self,
         chosen: &ChosenNode,
-        action: Action,
-        request: &IncomingRequest,
-        claim: Option<&SignatureClaim<'_>>,
+        mut action: Request,
+        request: &ApiRequest<'_>,
     ) -> Result<sts::StsResponse, ApiError> {
-        chosen.cross_link_to_node(request).await?;
+        chosen.cross_link_to_node(request.http).await?;
         let mut context = self
-            .authenticate(request, claim, chosen, self.settings.consistency)
+            .authenticate(request, chosen, self.settings.consistency)
             .await?;
         // Creating a session is part of a test's set-up, which no lag or propagation delay may fail.
-        if let Action::AssumeRole(AssumeRoleInput {
+        if let Request::AssumeRole(AssumeRoleInput {
             applicant: Applicant::TrustedService(_),
             ..
         }) = action
@@ -114,26 +110,23 @@ impl Endpoint {
         }
         let node = &chosen.node;
         let audit_request = action.for_audit();
-        let role = match &action {
-            Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _) => {
-                input.role_arn.clone()
-            }
-            Action::GetCallerIdentity | Action::GetSessionToken(_) => None,
-        };
+        let role = action
+            .role_session()
+            .and_then(|input| input.role_arn.clone());
         let result = match action {
-            Action::GetCallerIdentity => {
+            Request::GetCallerIdentity => {
                 let identity = node.get_caller_identity(&context).await;
                 identity.map(sts::StsResponse::Identity)
             }
-            Action::AssumeRole(input) => {
+            Request::AssumeRole(input) => {
                 let assumed = node.assume_role(&context, input).await;
                 assumed.map(sts::StsResponse::Role)
             }
-            Action::AssumeRoleWithWebIdentity(input, identity) => {
+            Request::AssumeRoleWithWebIdentity(input, identity) => {
                 let assumed = node.assume_role(&context, input).await;
                 assumed.map(|role| sts::StsResponse::WebRole(role, identity))
             }
-            Action::GetSessionToken(input) => {
+            Request::GetSessionToken(input) => {
                 let session = node.get_session_token(&context, input).await;
                 session.map(sts::StsResponse::Session)
             }
@@ -145,11 +138,11 @@ impl Endpoint {
                 .unwrap_or_default();
             let (action, parameters) = &audit_request;
             let call = QueryCall {
-                service: "sts",
-                read_only: true,
+                service: request.service.name(),
+                read_only: !request.is_write(),
                 action,
                 role: role.as_deref().filter(|_| result.is_ok()),
-                request,
+                request: request.http,
                 context: &context,
                 parameters,
                 response: &audit_response,
@@ -157,10 +150,10 @@ impl Endpoint {
             };
             audit.query(call).await?;
         }
-        // For injected network faults, an STS response counts as an empty response to a read.
-        let (length, is_write) = (0, false);
+        // For injected network faults, an STS response counts as empty.
+        let (length, is_write) = (0, request.is_write());
         chosen
-            .cross_link_to_client(request, length, is_write)
+            .cross_link_to_client(request.http, length, is_write)
             .await?;
         result
     }

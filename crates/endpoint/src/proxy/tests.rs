@@ -10,11 +10,15 @@ use std::time::Duration;
 
 use hyper::header::HeaderValue;
 use keyrum_http_fixtures::{Client, TestResponse, UNREACHABLE_ADDR, request, world};
-use keyrum_runtime::World;
-use keyrum_server::http::{Limits, Options, ProxyToken, Server, build_response};
+use keyrum_runtime::{BoxFuture, World};
+use keyrum_server::http::{
+    ClientInfo, Handler, Limits, Options, ProxyToken, Server, build_response,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
+use crate::hooks::hook_response;
+use crate::route::Route;
 
 const PROXY_ADDR: &str = "127.0.0.1:4599";
 const NODES: [&str; 3] = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
@@ -78,12 +82,12 @@ impl FakeNode {
 }
 
 impl Handler for FakeNode {
-    fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
+    fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
             let behavior = *self.behavior.lock().unwrap();
             if matches!(
                 Route::from_request(&request.parts),
-                Ok(Route::Kms(_) | Route::Sts)
+                Ok(Route::Kms(_) | Route::Query)
             ) {
                 self.request_count.fetch_add(1, Ordering::Relaxed);
                 let left = time_left(&request.parts.headers).unwrap().unwrap();

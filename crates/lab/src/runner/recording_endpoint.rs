@@ -10,8 +10,11 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_consensus::ReadMode;
 use keyrum_endpoint::api_faults::FAULT_HEADER;
+use keyrum_endpoint::route::kms_target;
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::http::{Handler, IncomingRequest};
+use keyrum_server::protocol::query_response::{account_in, member};
+use keyrum_server::sigv4::SignatureClaim;
 use serde_json::Value;
 
 use crate::experiment::{Outcome, PROGRAM_CLIENT_PREFIX};
@@ -77,8 +80,8 @@ impl RecordingEndpoint {
     async fn forward_unrecorded(&self, request: IncomingRequest) -> Response<Full<Bytes>> {
         let (parts, body) = self.upstream.handle(request).await.into_parts();
         let body = body_bytes(body).await;
-        if let Some((key, account)) = issued_session(&body) {
-            lock(&self.accounts).insert(key.to_owned(), account.to_owned());
+        if let Some((key, account)) = member(&body, "AccessKeyId").zip(account_in(&body)) {
+            lock(&self.accounts).insert(key, account.to_string());
         }
         Response::from_parts(parts, Full::new(body))
     }
@@ -127,12 +130,6 @@ impl Drop for InFlightCall<'_> {
     }
 }
 
-/// Returns the KMS operation of a request, or `None` if the request is not a KMS call.
-pub fn operation(parts: &Parts) -> Option<String> {
-    let target = parts.headers.get("x-amz-target")?.to_str().ok()?;
-    Some(target.strip_prefix("TrentService.")?.to_owned())
-}
-
 /// Returns whether an AWS SDK has marked a request as a retry, with a header value such as `attempt=2; max=3`.
 fn is_retry(parts: &Parts) -> bool {
     let attributes = parts
@@ -150,26 +147,6 @@ fn is_retry(parts: &Parts) -> bool {
     })
 }
 
-/// Returns the access key ID and the Region from a request's SigV4 `Authorization` header.
-pub fn credentials(parts: &Parts) -> Option<(&str, &str)> {
-    let text = parts.headers.get("authorization")?.to_str().ok()?;
-    let (_, scope) = text.split_once("Credential=")?;
-    // The credential has the form `KEY/DATE/REGION/SERVICE/aws4_request`.
-    let mut scope = scope.split(['/', ',']);
-    let (key, region) = (scope.next()?, scope.nth(1)?);
-    Some((key, region))
-}
-
-/// Returns the access key ID and the account of the session in an STS response.
-fn issued_session(body: &[u8]) -> Option<(&str, &str)> {
-    let xml = std::str::from_utf8(body).ok()?;
-    let element = |tag: &str| xml.split_once(tag)?.1.split('<').next();
-    let access_key = element("<AccessKeyId>")?;
-    // The ARN has the form `arn:PARTITION:sts::ACCOUNT:RESOURCE`.
-    let account = element("<Arn>")?.split(':').nth(4)?;
-    Some((access_key, account))
-}
-
 /// Returns the bytes of a body that is already in memory.
 pub async fn body_bytes(body: Full<Bytes>) -> Bytes {
     match body.collect().await {
@@ -181,14 +158,15 @@ pub async fn body_bytes(body: Full<Bytes>) -> Bytes {
 impl Handler for RecordingEndpoint {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
-            let Some(operation) = operation(&request.parts) else {
+            let Some(operation) = kms_target(&request.parts) else {
                 return self.forward_unrecorded(request).await;
             };
             // Record the start of the call.
             let (lane, client) = self.acquire_lane();
             let mut in_flight = {
-                let (caller, region) = match credentials(&request.parts) {
-                    Some((key, region)) => (self.account(key), region),
+                let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+                let (caller, region) = match &claim {
+                    Some(claim) => (self.account(claim.access_key()), claim.region()),
                     None => (None, self.default_region.as_str()),
                 };
                 let reads = request.parts.headers.get("x-keyrum-consistency");
@@ -200,7 +178,7 @@ impl Handler for RecordingEndpoint {
                     client,
                     region,
                     node: None,
-                    operation: &operation,
+                    operation,
                     caller: caller.as_deref(),
                     reads,
                     input: &input,

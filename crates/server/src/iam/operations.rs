@@ -2,131 +2,164 @@
 
 use super::call::{Call, Outcome};
 use super::{
-    Kind, access_keys, groups, instance_profiles, no_such_entity, permissions, policies,
-    principals, service_linked,
+    API_VERSION, Kind, access_keys, groups, instance_profiles, no_such_entity, permissions,
+    policies, principals, service_linked,
 };
-use crate::protocol::query::Member;
+use crate::protocol::query::{Form, Member};
 
-pub(super) struct Operation {
-    pub(super) name: &'static str,
+/// Whether an operation can change identities. Only a read may be sent to a second node.
+#[derive(Debug, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+/// An IAM operation that Keyrum implements.
+#[derive(Debug)]
+pub struct Operation {
+    pub(crate) name: &'static str,
+    access: Access,
     pub(super) kind: Kind,
     /// The required parameters, separated by spaces.
     pub(super) required: &'static str,
     pub(super) run: fn(&mut Call<'_, '_>) -> Outcome,
 }
 
-pub(super) fn find(name: &str) -> Option<&'static Operation> {
-    OPERATIONS.iter().find(|operation| operation.name == name)
+impl Operation {
+    pub(crate) const ALL: &[Self] = OPERATIONS;
+
+    /// Returns the operation that a request's `Action` and `Version` name.
+    pub(crate) fn of_form(form: &Form) -> Option<&'static Self> {
+        let is_known_version = form
+            .get("Version")
+            .is_none_or(|version| version == API_VERSION);
+        let name = form.get("Action").filter(|_| is_known_version)?;
+        Self::ALL.iter().find(|operation| operation.name == name)
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        self.access == Access::Write
+    }
 }
 
-pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    OPERATIONS.iter().map(|operation| operation.name)
+impl PartialEq for Operation {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
 }
+
+impl Eq for Operation {}
 
 macro_rules! operations {
-    ($($kind:ident $name:ident $required:literal => $run:expr;)*) => {
-        &[$(Operation { name: stringify!($name), kind: Kind::$kind, required: $required, run: $run }),*]
+    ($($access:ident $kind:ident $name:ident $required:literal => $run:expr;)*) => {
+        &[$(Operation {
+            name: stringify!($name),
+            access: Access::$access,
+            kind: Kind::$kind,
+            required: $required,
+            run: $run,
+        }),*]
     };
 }
 
 const OPERATIONS: &[Operation] = operations! {
-    User CreateUser "UserName" => principals::create_user;
-    User GetUser "" => principals::get;
-    User ListUsers "" => principals::list;
-    User UpdateUser "UserName" => principals::update_user;
-    User DeleteUser "UserName" => principals::delete;
-    User TagUser "UserName Tags" => principals::tag;
-    User UntagUser "UserName TagKeys" => principals::untag;
-    User ListUserTags "UserName" => principals::list_tags;
-    User PutUserPolicy "UserName PolicyName PolicyDocument" => permissions::put_inline;
-    User GetUserPolicy "UserName PolicyName" => permissions::get_inline;
-    User ListUserPolicies "UserName" => permissions::list_inline;
-    User DeleteUserPolicy "UserName PolicyName" => permissions::delete_inline;
-    User AttachUserPolicy "UserName PolicyArn" => permissions::attach;
-    User DetachUserPolicy "UserName PolicyArn" => permissions::detach;
-    User ListAttachedUserPolicies "UserName" => permissions::list_attached;
-    User PutUserPermissionsBoundary "UserName PermissionsBoundary" => permissions::put_boundary;
-    User DeleteUserPermissionsBoundary "UserName" => permissions::delete_boundary;
-    User CreateAccessKey "" => access_keys::create;
-    User ListAccessKeys "" => access_keys::list;
-    User UpdateAccessKey "AccessKeyId Status" => access_keys::update;
-    User DeleteAccessKey "AccessKeyId" => access_keys::delete;
-    User GetAccessKeyLastUsed "AccessKeyId" => access_keys::last_used;
+    Write User CreateUser "UserName" => principals::create_user;
+    Read  User GetUser "" => principals::get;
+    Read  User ListUsers "" => principals::list;
+    Write User UpdateUser "UserName" => principals::update_user;
+    Write User DeleteUser "UserName" => principals::delete;
+    Write User TagUser "UserName Tags" => principals::tag;
+    Write User UntagUser "UserName TagKeys" => principals::untag;
+    Read  User ListUserTags "UserName" => principals::list_tags;
+    Write User PutUserPolicy "UserName PolicyName PolicyDocument" => permissions::put_inline;
+    Read  User GetUserPolicy "UserName PolicyName" => permissions::get_inline;
+    Read  User ListUserPolicies "UserName" => permissions::list_inline;
+    Write User DeleteUserPolicy "UserName PolicyName" => permissions::delete_inline;
+    Write User AttachUserPolicy "UserName PolicyArn" => permissions::attach;
+    Write User DetachUserPolicy "UserName PolicyArn" => permissions::detach;
+    Read  User ListAttachedUserPolicies "UserName" => permissions::list_attached;
+    Write User PutUserPermissionsBoundary "UserName PermissionsBoundary" => permissions::put_boundary;
+    Write User DeleteUserPermissionsBoundary "UserName" => permissions::delete_boundary;
+    Write User CreateAccessKey "" => access_keys::create;
+    Read  User ListAccessKeys "" => access_keys::list;
+    Write User UpdateAccessKey "AccessKeyId Status" => access_keys::update;
+    Write User DeleteAccessKey "AccessKeyId" => access_keys::delete;
+    Read  User GetAccessKeyLastUsed "AccessKeyId" => access_keys::last_used;
 
-    Role CreateRole "RoleName AssumeRolePolicyDocument" => principals::create_role;
-    Role GetRole "RoleName" => principals::get;
-    Role ListRoles "" => principals::list;
-    Role UpdateRole "RoleName" => principals::update_role;
-    Role UpdateRoleDescription "RoleName Description" => principals::update_role_description;
-    Role UpdateAssumeRolePolicy "RoleName PolicyDocument" => principals::update_trust_policy;
-    Role DeleteRole "RoleName" => principals::delete;
-    Role TagRole "RoleName Tags" => principals::tag;
-    Role UntagRole "RoleName TagKeys" => principals::untag;
-    Role ListRoleTags "RoleName" => principals::list_tags;
-    Role PutRolePolicy "RoleName PolicyName PolicyDocument" => permissions::put_inline;
-    Role GetRolePolicy "RoleName PolicyName" => permissions::get_inline;
-    Role ListRolePolicies "RoleName" => permissions::list_inline;
-    Role DeleteRolePolicy "RoleName PolicyName" => permissions::delete_inline;
-    Role AttachRolePolicy "RoleName PolicyArn" => permissions::attach;
-    Role DetachRolePolicy "RoleName PolicyArn" => permissions::detach;
-    Role ListAttachedRolePolicies "RoleName" => permissions::list_attached;
-    Role PutRolePermissionsBoundary "RoleName PermissionsBoundary" => permissions::put_boundary;
-    Role DeleteRolePermissionsBoundary "RoleName" => permissions::delete_boundary;
-    Role CreateServiceLinkedRole "AWSServiceName" => service_linked::create;
-    Role DeleteServiceLinkedRole "RoleName" => service_linked::delete;
-    Role GetServiceLinkedRoleDeletionStatus "DeletionTaskId" => service_linked::deletion_status;
+    Write Role CreateRole "RoleName AssumeRolePolicyDocument" => principals::create_role;
+    Read  Role GetRole "RoleName" => principals::get;
+    Read  Role ListRoles "" => principals::list;
+    Write Role UpdateRole "RoleName" => principals::update_role;
+    Write Role UpdateRoleDescription "RoleName Description" => principals::update_role_description;
+    Write Role UpdateAssumeRolePolicy "RoleName PolicyDocument" => principals::update_trust_policy;
+    Write Role DeleteRole "RoleName" => principals::delete;
+    Write Role TagRole "RoleName Tags" => principals::tag;
+    Write Role UntagRole "RoleName TagKeys" => principals::untag;
+    Read  Role ListRoleTags "RoleName" => principals::list_tags;
+    Write Role PutRolePolicy "RoleName PolicyName PolicyDocument" => permissions::put_inline;
+    Read  Role GetRolePolicy "RoleName PolicyName" => permissions::get_inline;
+    Read  Role ListRolePolicies "RoleName" => permissions::list_inline;
+    Write Role DeleteRolePolicy "RoleName PolicyName" => permissions::delete_inline;
+    Write Role AttachRolePolicy "RoleName PolicyArn" => permissions::attach;
+    Write Role DetachRolePolicy "RoleName PolicyArn" => permissions::detach;
+    Read  Role ListAttachedRolePolicies "RoleName" => permissions::list_attached;
+    Write Role PutRolePermissionsBoundary "RoleName PermissionsBoundary" => permissions::put_boundary;
+    Write Role DeleteRolePermissionsBoundary "RoleName" => permissions::delete_boundary;
+    Write Role CreateServiceLinkedRole "AWSServiceName" => service_linked::create;
+    Write Role DeleteServiceLinkedRole "RoleName" => service_linked::delete;
+    Read  Role GetServiceLinkedRoleDeletionStatus "DeletionTaskId" => service_linked::deletion_status;
 
-    Group CreateGroup "GroupName" => groups::create;
-    Group GetGroup "GroupName" => groups::get;
-    Group ListGroups "" => principals::list;
-    Group UpdateGroup "GroupName" => groups::update;
-    Group DeleteGroup "GroupName" => groups::delete;
-    Group AddUserToGroup "GroupName UserName" => groups::add_user;
-    Group RemoveUserFromGroup "GroupName UserName" => groups::remove_user;
-    User ListGroupsForUser "UserName" => groups::list_for_user;
-    Group PutGroupPolicy "GroupName PolicyName PolicyDocument" => permissions::put_inline;
-    Group GetGroupPolicy "GroupName PolicyName" => permissions::get_inline;
-    Group ListGroupPolicies "GroupName" => permissions::list_inline;
-    Group DeleteGroupPolicy "GroupName PolicyName" => permissions::delete_inline;
-    Group AttachGroupPolicy "GroupName PolicyArn" => permissions::attach;
-    Group DetachGroupPolicy "GroupName PolicyArn" => permissions::detach;
-    Group ListAttachedGroupPolicies "GroupName" => permissions::list_attached;
+    Write Group CreateGroup "GroupName" => groups::create;
+    Read  Group GetGroup "GroupName" => groups::get;
+    Read  Group ListGroups "" => principals::list;
+    Write Group UpdateGroup "GroupName" => groups::update;
+    Write Group DeleteGroup "GroupName" => groups::delete;
+    Write Group AddUserToGroup "GroupName UserName" => groups::add_user;
+    Write Group RemoveUserFromGroup "GroupName UserName" => groups::remove_user;
+    Read  User ListGroupsForUser "UserName" => groups::list_for_user;
+    Write Group PutGroupPolicy "GroupName PolicyName PolicyDocument" => permissions::put_inline;
+    Read  Group GetGroupPolicy "GroupName PolicyName" => permissions::get_inline;
+    Read  Group ListGroupPolicies "GroupName" => permissions::list_inline;
+    Write Group DeleteGroupPolicy "GroupName PolicyName" => permissions::delete_inline;
+    Write Group AttachGroupPolicy "GroupName PolicyArn" => permissions::attach;
+    Write Group DetachGroupPolicy "GroupName PolicyArn" => permissions::detach;
+    Read  Group ListAttachedGroupPolicies "GroupName" => permissions::list_attached;
 
-    InstanceProfile CreateInstanceProfile "InstanceProfileName" => instance_profiles::create;
-    InstanceProfile GetInstanceProfile "InstanceProfileName" => principals::get;
-    InstanceProfile ListInstanceProfiles "" => principals::list;
-    InstanceProfile DeleteInstanceProfile "InstanceProfileName" => instance_profiles::delete;
-    InstanceProfile AddRoleToInstanceProfile "InstanceProfileName RoleName" => instance_profiles::add_role;
-    InstanceProfile RemoveRoleFromInstanceProfile "InstanceProfileName RoleName" => instance_profiles::remove_role;
-    Role ListInstanceProfilesForRole "RoleName" => instance_profiles::list_for_role;
-    InstanceProfile TagInstanceProfile "InstanceProfileName Tags" => principals::tag;
-    InstanceProfile UntagInstanceProfile "InstanceProfileName TagKeys" => principals::untag;
-    InstanceProfile ListInstanceProfileTags "InstanceProfileName" => principals::list_tags;
+    Write InstanceProfile CreateInstanceProfile "InstanceProfileName" => instance_profiles::create;
+    Read  InstanceProfile GetInstanceProfile "InstanceProfileName" => principals::get;
+    Read  InstanceProfile ListInstanceProfiles "" => principals::list;
+    Write InstanceProfile DeleteInstanceProfile "InstanceProfileName" => instance_profiles::delete;
+    Write InstanceProfile AddRoleToInstanceProfile "InstanceProfileName RoleName" => instance_profiles::add_role;
+    Write InstanceProfile RemoveRoleFromInstanceProfile "InstanceProfileName RoleName" => instance_profiles::remove_role;
+    Read  Role ListInstanceProfilesForRole "RoleName" => instance_profiles::list_for_role;
+    Write InstanceProfile TagInstanceProfile "InstanceProfileName Tags" => principals::tag;
+    Write InstanceProfile UntagInstanceProfile "InstanceProfileName TagKeys" => principals::untag;
+    Read  InstanceProfile ListInstanceProfileTags "InstanceProfileName" => principals::list_tags;
 
-    Policy CreatePolicy "PolicyName PolicyDocument" => policies::create;
-    Policy GetPolicy "PolicyArn" => policies::get;
-    Policy ListPolicies "" => policies::list;
-    Policy DeletePolicy "PolicyArn" => policies::delete;
-    Policy TagPolicy "PolicyArn Tags" => principals::tag;
-    Policy UntagPolicy "PolicyArn TagKeys" => principals::untag;
-    Policy ListPolicyTags "PolicyArn" => principals::list_tags;
-    Policy CreatePolicyVersion "PolicyArn PolicyDocument" => policies::create_version;
-    Policy GetPolicyVersion "PolicyArn VersionId" => policies::get_version;
-    Policy ListPolicyVersions "PolicyArn" => policies::list_versions;
-    Policy SetDefaultPolicyVersion "PolicyArn VersionId" => policies::set_default_version;
-    Policy DeletePolicyVersion "PolicyArn VersionId" => policies::delete_version;
-    Policy ListEntitiesForPolicy "PolicyArn" => policies::list_entities;
+    Write Policy CreatePolicy "PolicyName PolicyDocument" => policies::create;
+    Read  Policy GetPolicy "PolicyArn" => policies::get;
+    Read  Policy ListPolicies "" => policies::list;
+    Write Policy DeletePolicy "PolicyArn" => policies::delete;
+    Write Policy TagPolicy "PolicyArn Tags" => principals::tag;
+    Write Policy UntagPolicy "PolicyArn TagKeys" => principals::untag;
+    Read  Policy ListPolicyTags "PolicyArn" => principals::list_tags;
+    Write Policy CreatePolicyVersion "PolicyArn PolicyDocument" => policies::create_version;
+    Read  Policy GetPolicyVersion "PolicyArn VersionId" => policies::get_version;
+    Read  Policy ListPolicyVersions "PolicyArn" => policies::list_versions;
+    Write Policy SetDefaultPolicyVersion "PolicyArn VersionId" => policies::set_default_version;
+    Write Policy DeletePolicyVersion "PolicyArn VersionId" => policies::delete_version;
+    Read  Policy ListEntitiesForPolicy "PolicyArn" => policies::list_entities;
 
-    Account ListAccountAliases "" => list_account_aliases;
+    Read  Account ListAccountAliases "" => list_account_aliases;
 
     // Keyrum has none of these entities, but tools look for them before they delete a user.
-    User ListMFADevices "" => |call| list_nothing(call, "MFADevices");
-    User ListSSHPublicKeys "" => |call| list_nothing(call, "SSHPublicKeys");
-    User ListSigningCertificates "" => |call| list_nothing(call, "Certificates");
-    User ListServiceSpecificCredentials "" => |call| list_nothing(call, "ServiceSpecificCredentials");
-    Account ListVirtualMFADevices "" => |call| list_nothing(call, "VirtualMFADevices");
-    User GetLoginProfile "" => no_login_profile;
-    User DeleteLoginProfile "" => no_login_profile;
+    Read  User ListMFADevices "" => |call| list_nothing(call, "MFADevices");
+    Read  User ListSSHPublicKeys "" => |call| list_nothing(call, "SSHPublicKeys");
+    Read  User ListSigningCertificates "" => |call| list_nothing(call, "Certificates");
+    Read  User ListServiceSpecificCredentials "" => |call| list_nothing(call, "ServiceSpecificCredentials");
+    Read  Account ListVirtualMFADevices "" => |call| list_nothing(call, "VirtualMFADevices");
+    Read  User GetLoginProfile "" => no_login_profile;
+    Write User DeleteLoginProfile "" => no_login_profile;
 };
 
 fn list_account_aliases(call: &mut Call<'_, '_>) -> Outcome {

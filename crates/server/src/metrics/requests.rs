@@ -18,6 +18,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
 use tokio::time::Instant;
 
+use crate::ApiAction;
 use crate::protocol::model::{Model, OperationModel};
 
 /// The upper bounds of the latency buckets, in seconds. They range from an Encrypt on an idle machine to a timeout.
@@ -60,6 +61,14 @@ pub struct RequestTimer {
 }
 
 impl RequestTimer {
+    /// Starts to time a request for any action.
+    pub fn of(action: ApiAction) -> Self {
+        match action {
+            ApiAction::Kms(operation) => Self::kms(OperationModel::of(operation)),
+            ApiAction::Sts(_) | ApiAction::Iam(_) => Self::other(action.name()),
+        }
+    }
+
     /// Starts to time a KMS request.
     pub fn kms(operation: &OperationModel) -> Self {
         Self {

@@ -318,7 +318,7 @@ impl Backend for Service {
     }
 }
 
-fn api_error(
+pub(crate) fn api_error(
     service: &Service,
     context: &RequestContext,
     operation: &str,

@@ -8,4 +8,5 @@ pub mod form;
 pub mod json;
 pub mod model;
 pub(crate) mod query;
+pub mod query_response;
 pub mod validate;

@@ -48,6 +48,19 @@ pub struct ModelError {
 }
 
 impl OperationModel {
+    /// Returns the model of an operation.
+    pub fn of(operation: Operation) -> &'static Self {
+        static BY_ID: LazyLock<Vec<&OperationModel>> = LazyLock::new(|| {
+            let models = Operation::ALL
+                .iter()
+                .map(|id| Model::get().operation(id.name()));
+            models
+                .collect::<Option<_>>()
+                .expect("the service model has every operation")
+        });
+        BY_ID[operation as usize]
+    }
+
     /// Returns the names of the errors that the model lists for it.
     pub fn error_names(&self) -> impl Iterator<Item = &'static str> {
         self.errors.iter().map(|error| error.name)

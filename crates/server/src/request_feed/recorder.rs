@@ -11,12 +11,12 @@ use keyrum_types::Region;
 use serde_json::Value;
 
 use super::{FeedEntry, RequestFeed, RequestKey};
+use crate::ApiRequest;
 use crate::backend::Backend;
 use crate::http::IncomingRequest;
 use crate::protocol::error::ApiError;
 use crate::protocol::json;
 use crate::protocol::model::OperationModel;
-use crate::sigv4::SignatureClaim;
 
 /// The request members that name a key, in order of precedence.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName"];
@@ -128,12 +128,12 @@ impl FeedRecorder {
     /// resolved its names, so the entry shows the key as the request wrote it, and the access key ID as the caller.
     pub fn end_at_endpoint(
         mut self,
-        request: &IncomingRequest,
+        request: &ApiRequest<'_>,
         error: &ApiError,
         fault: Option<u64>,
         duration: Duration,
     ) {
-        let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+        let (claim, request) = (request.claim(), request.http);
         let agent = request.parts.headers.get("user-agent");
         let key = key_identifier(&request.body).map(Cow::into_owned);
         let entry = &mut self.entry;

@@ -1,0 +1,69 @@
+//! What the front end needs from the nodes behind it, whether they run in this process or in others.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use http_body_util::Full;
+use hyper::Response;
+use hyper::body::Bytes;
+use hyper::http::request::Parts;
+use keyrum_server::http::IncomingRequest;
+use keyrum_server::{ApiRequest, RequestFeed, RequestMetrics};
+use keyrum_types::Region;
+
+use crate::api_faults::KeyAndCallerNames;
+use crate::console::ConsoleHandler;
+use crate::hooks::HookResponse;
+
+pub(crate) type HttpResponse = Response<Full<Bytes>>;
+
+/// Where an endpoint counts and lists its requests.
+#[derive(Default)]
+pub(crate) struct Monitors {
+    pub(crate) metrics: Arc<RequestMetrics>,
+    /// The recent requests, which operators can watch.
+    pub(crate) feed: Option<RequestFeed>,
+}
+
+/// Takes requests to the nodes. Choosing a node and failing over are the executor's own concerns.
+pub(crate) trait Executor: Send + Sync + 'static {
+    /// Executes a request, and adds it to the monitors.
+    fn execute(
+        &self,
+        request: &ApiRequest<'_>,
+        monitors: &Monitors,
+    ) -> impl Future<Output = HttpResponse> + Send;
+
+    /// Returns the Region that would serve a request, if the cluster has it.
+    fn region(&self, request: &ApiRequest<'_>) -> impl Future<Output = Option<Region>> + Send;
+
+    /// Returns the names of a request's keys and caller without executing it, or `None` if no node resolves them.
+    fn names(
+        &self,
+        request: &ApiRequest<'_>,
+    ) -> impl Future<Output = Option<KeyAndCallerNames>> + Send;
+
+    /// Returns the text of `/metrics`: the endpoint's `own` metrics and those of the nodes.
+    fn metrics(
+        &self,
+        request: &IncomingRequest,
+        own: &RequestMetrics,
+    ) -> impl Future<Output = String> + Send;
+
+    /// Returns the readiness of a listener without hooks, or `None` if it has none to report.
+    fn readiness(&self) -> impl Future<Output = Option<HookResponse>> + Send;
+
+    /// Returns the console's feed that this executor fills.
+    fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed;
+
+    /// Adapts an API request of the console's page before it is classified.
+    fn prepare_console_request(_parts: &mut Parts) {}
+
+    /// Completes LocalStack's reset after the control API has responded to it.
+    fn follow_localstack_reset(
+        &self,
+        response: HttpResponse,
+    ) -> impl Future<Output = HttpResponse> + Send {
+        ready(response)
+    }
+}

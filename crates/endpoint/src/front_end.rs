@@ -1,0 +1,139 @@
+//! The HTTP handler of every endpoint. It routes a request, classifies it, applies the API faults, and leaves the rest
+//! to its [`Executor`].
+
+use std::sync::Arc;
+
+use keyrum_runtime::BoxFuture;
+use keyrum_server::ApiRequest;
+use keyrum_server::http::{EventStream, Handler, IncomingRequest, error_response};
+use keyrum_server::metrics::{self, RequestTimer};
+use keyrum_server::paths::LOCALSTACK_RESET;
+
+use crate::api_faults::ApiFaults;
+use crate::console::{self, ConsoleHandler, ConsoleOutcome};
+use crate::executor::{Executor, HttpResponse, Monitors};
+use crate::hooks::{self, ControlApi, Hooks, hook_response, not_served_on_this_port};
+use crate::route::Route;
+use crate::{health, unsupported_services};
+
+/// The handler that [`Endpoint`](crate::Endpoint) and [`Proxy`](crate::Proxy) share. It is generic over the executor,
+/// so that a request needs only one boxed future.
+pub struct FrontEnd<B> {
+    pub(crate) executor: B,
+    pub(crate) monitors: Monitors,
+    hooks: Option<Arc<dyn Hooks>>,
+    control: Option<Arc<dyn ControlApi>>,
+    console: Option<Arc<dyn ConsoleHandler>>,
+    api_faults: Option<Arc<ApiFaults>>,
+}
+
+#[expect(private_bounds, reason = "only this crate has executors")]
+impl<B: Executor> FrontEnd<B> {
+    pub(crate) fn for_executor(executor: B, hooks: Option<Arc<dyn Hooks>>) -> Self {
+        Self {
+            executor,
+            monitors: Monitors::default(),
+            hooks,
+            control: None,
+            console: None,
+            api_faults: None,
+        }
+    }
+
+    /// Serves the control API too.
+    pub fn with_control(mut self, control: Arc<dyn ControlApi>) -> Self {
+        self.control = Some(control);
+        self
+    }
+
+    /// Serves the web console too, if there is one.
+    pub fn with_console(mut self, console: Option<Arc<dyn ConsoleHandler>>) -> Self {
+        if let Some(console) = &console {
+            console.watch(&self.monitors.metrics);
+            self.monitors.feed = Some(B::console_feed(&**console));
+        }
+        self.console = console;
+        self
+    }
+
+    /// Applies these API faults to requests, and records the KMS requests in the faults' call log.
+    pub fn with_api_faults(mut self, api_faults: Arc<ApiFaults>) -> Self {
+        self.api_faults = Some(api_faults);
+        self
+    }
+
+    async fn respond_to_health(&self) -> HttpResponse {
+        let readiness = match &self.hooks {
+            Some(hooks) => Some(hooks.health().await),
+            None => self.executor.readiness().await,
+        };
+        readiness.map_or_else(|| error_response(&not_served_on_this_port()), hook_response)
+    }
+
+    async fn respond_to_control(&self, path: String, request: IncomingRequest) -> HttpResponse {
+        let is_localstack_reset = request.parts.uri.path() == LOCALSTACK_RESET;
+        let response = hooks::control(self.control.as_ref(), path, request).await;
+        if is_localstack_reset {
+            return self.executor.follow_localstack_reset(response).await;
+        }
+        response
+    }
+}
+
+impl<B: Executor> Handler for FrontEnd<B> {
+    fn handle(&self, mut http: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
+        Box::pin(async move {
+            let (executor, monitors) = (&self.executor, &self.monitors);
+            let console = self
+                .console
+                .as_ref()
+                .filter(|_| console::is_for_console(&http.parts));
+            let route = match console {
+                Some(console) => match console.handle(&http).await {
+                    ConsoleOutcome::Response(response) => return response,
+                    ConsoleOutcome::ApiRequest => {
+                        B::prepare_console_request(&mut http.parts);
+                        Route::from_api_request(&http.parts)
+                    }
+                },
+                None => Route::from_request(&http.parts),
+            };
+            // The rare routes are boxed, because they would enlarge the future of every request.
+            let request = match route {
+                Ok(Route::Kms(operation)) => ApiRequest::kms(&http, operation),
+                Ok(Route::Query) => ApiRequest::query(&http),
+                Ok(Route::Metrics) => {
+                    return metrics::response(
+                        Box::pin(executor.metrics(&http, &monitors.metrics)).await,
+                    );
+                }
+                Ok(Route::Liveness) => return hook_response(health::liveness()),
+                Ok(Route::Health) => return Box::pin(self.respond_to_health()).await,
+                Ok(Route::Control(path)) => {
+                    return Box::pin(self.respond_to_control(path, http)).await;
+                }
+                Ok(Route::LocalStack(page)) => {
+                    return hooks::localstack(self.hooks.as_ref(), page, http).await;
+                }
+                Err(error) => {
+                    monitors
+                        .metrics
+                        .record(&RequestTimer::unknown(), Some(error.code));
+                    return unsupported_services::unrouted_response(&http, &error);
+                }
+            };
+            let meets_faults = console.is_none() || console::meets_api_faults(&request);
+            match self.api_faults.as_ref().filter(|_| meets_faults) {
+                Some(faults) => faults.intercept(&request, executor, monitors).await,
+                None => executor.execute(&request, monitors).await,
+            }
+        })
+    }
+
+    fn event_stream<'a>(
+        &'a self,
+        request: &'a IncomingRequest,
+    ) -> BoxFuture<'a, Option<EventStream>> {
+        Box::pin(async move { self.console.clone()?.event_stream(request).await })
+    }
+}
