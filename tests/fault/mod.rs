@@ -9,6 +9,7 @@ mod disks;
 mod in_process;
 mod links;
 mod regions;
+mod rotations;
 mod stores;
 
 use aws_sdk_kms::Client;

@@ -169,6 +169,8 @@ fn a_command_must_wait_for_a_rotation() {
     // The user agent `keyrum-setup` marks CreateKey as a setup call.
     let rotate = r#"
 key="{\"KeyId\":\"$(AGENT=keyrum-setup kms CreateKey {} | id)\"}"
+material() { kms DescribeKey "$key" | grep -o '"CurrentKeyMaterialId":"[0-9a-f]*'; }
+old=$(AGENT=keyrum-setup material)
 kms RotateKeyOnDemand "$key"
 rotated() { kms ListKeyRotations "$key" | grep -q ON_DEMAND; }
 "#;
@@ -176,6 +178,12 @@ rotated() { kms ListKeyRotations "$key" | grep -q ON_DEMAND; }
     for (script_end, code, verdict) in [
         ("rotated", 1, "failed"),
         ("until rotated; do :; done", 0, "passed"),
+        (r#"[ "$(material)" != "$old" ]"#, 1, "failed"),
+        (
+            r#"while [ "$(material)" = "$old" ]; do :; done"#,
+            0,
+            "passed",
+        ),
         ("true", 0, "no-effect"),
         (r#""$KEYRUM_BIN" test settle && rotated"#, 0, "no-effect"),
     ] {

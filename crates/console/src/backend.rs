@@ -158,7 +158,13 @@ impl Backend {
                 self.heal(Some(parse_body::<FaultNumber>(body)?.number))
                     .await
             }
-            "hold" => self.inject(FaultSpec::Hold { key: None }).await,
+            "hold" => {
+                self.inject(FaultSpec::Hold {
+                    key: None,
+                    pending_rotations: false,
+                })
+                .await
+            }
             "outage" => {
                 let (InRegion { region }, mode) = (parse_body(body)?, OutageMode::default());
                 self.inject(FaultSpec::Outage {

@@ -106,7 +106,7 @@ pub async fn settle(injector: &FaultInjector) -> Result<(), ControlError> {
     let blocks = |(_, _, fault): &&NodeFault| {
         matches!(
             fault,
-            Fault::Hold { key: None } | Fault::Lag | Fault::Outage { .. }
+            Fault::Hold { key: None, .. } | Fault::Lag | Fault::Outage { .. }
         )
     };
     if let Some((node, number, fault)) = watcher.faults.iter().find(blocks) {
@@ -301,7 +301,13 @@ impl<'i> PropagationWatcher<'i> {
                 .find(|(_, region)| is_settling && region.stores_in_transition > 0);
             let store_in_transition = store_in_transition
                 .map(|(region, _)| format!("a custom key store in {region} is changing its state"));
-            let Some(description) = in_flight.or(store_in_transition) else {
+            let rotating = self
+                .readings
+                .iter()
+                .find(|(_, region)| region.rotations_released > 0);
+            let rotating =
+                rotating.map(|(region, _)| format!("a key rotation in {region} is pending"));
+            let Some(description) = in_flight.or(store_in_transition).or(rotating) else {
                 return Ok(());
             };
             if last_progress.elapsed() > STALL_TIMEOUT {

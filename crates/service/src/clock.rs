@@ -52,6 +52,8 @@
 //! - using a single request thread
 //! - moving sockets to the background threads that read them
 
+pub(crate) mod held_rotations;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -237,6 +239,7 @@ impl Scheduler {
     async fn run_scheduler(&self) {
         let group = &self.group;
         let (mut applied, mut leader) = (group.applied(), group.leader());
+        let mut faults = self.faults.fault_changes();
         let mut evict_at = Instant::now();
         let mut was_suspended = false;
         loop {
@@ -287,12 +290,15 @@ impl Scheduler {
                 };
                 wait_ms = wait_ms.into_iter().chain(next_poll_ms).min();
             }
-            // Sleep until an entry is applied, the leader changes, or `wait_ms` has passed.
+            if group.is_leader() && self.complete_released_rotations().await.is_err() {
+                wait_ms = Some(RETRY_MS);
+            }
+            // Sleep until an entry is applied, the leader or the faults change, or `wait_ms` has passed.
             sleep(Duration::from_millis(POLL_MS_MIN)).await;
             let later = async {
                 match wait_ms {
-                    Some(ms) => sleep(Duration::from_millis(ms)).await,
-                    None => std::future::pending().await,
+                    Some(ms) => drop(timeout(Duration::from_millis(ms), faults.changed()).await),
+                    None => faults.changed().await,
                 }
             };
             let changed = tokio::select! {

@@ -190,4 +190,6 @@ commands! {
     DeferMessages: Internal, no_secrets;
     ChangeIdentities: Internal, with_secrets;
     DeliverWithBacklog: Internal, with_secrets, released as "Deliver";
+    StartHeldRotation: Api, with_secrets, released as "RotateKeyOnDemand";
+    CompleteRotations: Internal, no_secrets;
 }

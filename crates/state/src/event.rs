@@ -199,7 +199,7 @@ pub enum Event {
         /// The sequence number of the last committed message.
         through: u64,
     },
-    /// The rotation of a multi-Region key started. The new material becomes current once every member has confirmed it.
+    /// A rotation started. The new material becomes current once every replica has confirmed it, or a test releases it.
     KeyRotationStarted {
         key: KeyRef,
         /// The new version.

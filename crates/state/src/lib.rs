@@ -244,6 +244,10 @@ pub fn decide(
         Command::RotateKeyOnDemand(c) => {
             rotation::rotate_on_demand(state, &key(c.key)?, &c.material, at)
         }
+        Command::StartHeldRotation(c) => {
+            rotation::start_held(state, &key(c.rotation.key)?, &c.rotation.material, at)
+        }
+        Command::CompleteRotations(c) => rotation::complete_held(state, &c.rotations, at),
         Command::RotateKeys(c) => rotation::rotate_due(state, &c.rotations, at),
         Command::ReplicateKey(c) => replica_key::replicate(&call()?, c),
         Command::UpdatePrimaryRegion(c) => replica_key::request_move(&call()?, c.key, &c.to),

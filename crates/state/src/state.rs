@@ -59,6 +59,8 @@ pub struct State {
     rotations: Map<KeyRef, Hashed<Arc<Rotation>>>,
     /// The keys by the date of their next automatic rotation, which depends on both the key's row and its rotation row.
     rotations_due: KeysByDate,
+    /// The keys with a pending on-demand rotation, by its start.
+    rotations_requested: KeysByDate,
     families: Map<KeyRef, Hashed<Arc<Family>>>,
     /// Identifies the newest multi-Region key that was deleted in this Region, by key and by the ID of its family (a
     /// primary with its replicas). The value is its *incarnation*, the family's version number when the key joined.
@@ -141,6 +143,7 @@ impl State {
             outcomes: Map::new_sync(),
             rotations: Map::new_sync(),
             rotations_due: Map::new_sync(),
+            rotations_requested: Map::new_sync(),
             families: Map::new_sync(),
             member_tombstones: Map::new_sync(),
             channels: Map::new_sync(),
@@ -505,7 +508,7 @@ impl State {
         move_date(&mut self.expiring, key_ref, date(previous), date(row));
     }
 
-    /// Updates the index of due rotations when a key's rotation row changes.
+    /// Updates the indexes of due and pending rotations when a key's rotation row changes.
     fn index_rotation(
         &mut self,
         key_ref: KeyRef,
@@ -515,6 +518,13 @@ impl State {
         let key = self.keys.get(&key_ref).map(Hashed::inner);
         let date = |rotation: Option<&Rotation>| rotation::due_date(key?, rotation?);
         move_date(&mut self.rotations_due, key_ref, date(previous), date(row));
+        let date = |rotation: Option<&Rotation>| rotation?.on_demand_pending_since();
+        move_date(
+            &mut self.rotations_requested,
+            key_ref,
+            date(previous),
+            date(row),
+        );
     }
 
     /// Updates the index of expiry dates when a key's imports row changes.

@@ -183,9 +183,21 @@ impl FaultInjector {
         let probes = join_all(admins().map(AdminClient::apply_fault_rules)).await;
         let mut probed = parts.iter().zip(&probes);
         let outdated = probed.find(|(_, probe)| rejection(probe).is_some());
-        if let Some(((node, Fault::Hold { key: Some(_) }), _)) = outdated {
+        if let Some((
+            (
+                node,
+                Fault::Hold {
+                    key,
+                    pending_rotations,
+                },
+            ),
+            _,
+        )) = outdated
+            && (key.is_some() || *pending_rotations)
+        {
             return Err(FaultError::Invalid(format!(
-                "{node} runs an older version of Keyrum, which cannot hold a single key; upgrade it, or hold all keys"
+                "{node} runs an older version of Keyrum, which cannot hold a single key or keep rotations pending; \
+                 upgrade it, or hold all keys without options"
             )));
         }
         let has_older_node = outdated.is_some();

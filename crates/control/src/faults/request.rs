@@ -113,6 +113,9 @@ pub enum FaultSpec {
     Hold {
         #[serde(skip_serializing_if = "Option::is_none")]
         key: Option<HeldKey>,
+        /// Whether a key without replicas keeps its material while its on-demand rotation is held.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pending_rotations: bool,
     },
     /// Kills a node.
     Kill { node: OrLeader<NodeName> },
@@ -410,7 +413,17 @@ impl FaultRequest {
                 FaultAction::Regions(Some(region), fault, Some(mode.api_effect()))
             }
             FaultSpec::Lag { region } => FaultAction::Regions(region, Fault::Lag, None),
-            FaultSpec::Hold { key } => FaultAction::Regions(None, Fault::Hold { key }, None),
+            FaultSpec::Hold {
+                key,
+                pending_rotations,
+            } => FaultAction::Regions(
+                None,
+                Fault::Hold {
+                    key,
+                    pending_rotations,
+                },
+                None,
+            ),
             FaultSpec::Kill { node } => {
                 FaultAction::Process(node, Box::new(move |node| Request::Kill { node, for_ms }))
             }

@@ -183,7 +183,17 @@ impl Inject {
                 common,
             ),
             Self::Lag(Lag { region, common }) => (FaultSpec::Lag { region }, common),
-            Self::Hold(Hold { key, common }) => (FaultSpec::Hold { key }, common),
+            Self::Hold(Hold {
+                key,
+                pending_rotations,
+                common,
+            }) => (
+                FaultSpec::Hold {
+                    key,
+                    pending_rotations,
+                },
+                common,
+            ),
             Self::Kill(args) => (FaultSpec::Kill { node: args.node }, args.common),
             Self::Pause(args) => (FaultSpec::Pause { node: args.node }, args.common),
             Self::SyncFails(FailingDisk {
@@ -267,6 +277,9 @@ pub(crate) struct Hold {
     /// Key ID or key ARN of the only key to hold, with its replicas [default: all keys and custom key stores]
     #[arg(long, value_name = "KEY_ID", value_parser = |text: &str| HeldKey::try_from(text.to_owned()))]
     key: Option<HeldKey>,
+    /// Make a key without replicas keep its old material after RotateKeyOnDemand, until the hold ends
+    #[arg(long)]
+    pending_rotations: bool,
     #[command(flatten)]
     common: CommonFaultArgs,
 }

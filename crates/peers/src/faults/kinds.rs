@@ -191,6 +191,9 @@ pub enum Fault {
         /// The only key that is affected, or `None` for all keys and custom key stores.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         key: Option<HeldKey>,
+        /// Whether a key without replicas keeps its material while its on-demand rotation is held.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pending_rotations: bool,
     },
 }
 
@@ -406,9 +409,20 @@ impl Fault {
             }
             Fault::Outage { .. } => "outage: cut from all other Regions".to_owned(),
             Fault::Lag => "lag: new writes are invisible".to_owned(),
-            Fault::Hold { key: None } => "hold: transient states do not end".to_owned(),
-            Fault::Hold { key: Some(key) } => {
-                format!("hold: transient states of key {} do not end", key.id)
+            Fault::Hold {
+                key,
+                pending_rotations,
+            } => {
+                let rotations = if *pending_rotations {
+                    " and pending rotations"
+                } else {
+                    ""
+                };
+                let of_key = key
+                    .as_ref()
+                    .map(|key| format!(" of key {}", key.id))
+                    .unwrap_or_default();
+                format!("hold: transient states{rotations}{of_key} do not end")
             }
         }
     }

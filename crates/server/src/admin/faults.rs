@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use super::bodies::FaultsResponse;
 use super::{AdminError, HostRouteHandler, parse_body};
 
-/// Returns the node's faults, or an error if the node is not in a test cluster.
-/// How long the end of an outage waits for the identities that the node has missed.
+/// How long the end of a fault waits for the identities that the node has missed, or for the rotations that were held.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Returns the node's faults, or an error if the node is not in a test cluster.
 fn require_faults<T>(faults: Option<&T>) -> Result<&T, AdminError> {
     faults.ok_or_else(|| {
         AdminError(
@@ -95,6 +95,19 @@ pub(super) async fn clear(
             service.identities().wait_for_missed_identities(),
         )
         .await;
+    }
+    let held_rotations = |active: &ActiveNodeFault| {
+        matches!(
+            active.fault,
+            Fault::Hold {
+                pending_rotations: true,
+                ..
+            }
+        )
+    };
+    if cleared.iter().any(held_rotations) {
+        // After a failure, the leader completes them as soon as it can.
+        let _ = timeout(CATCH_UP_TIMEOUT, service.scheduler().finish_rotations()).await;
     }
     Ok(faults_json(cleared))
 }

@@ -44,7 +44,10 @@ impl FaultEffects {
             None => self.newest_state().await,
         };
         Some(match fault {
-            Fault::Hold { key } => Arc::new(HoldCapture::new(state, key.clone())),
+            Fault::Hold {
+                key,
+                pending_rotations,
+            } => Arc::new(HoldCapture::new(state, key.clone(), *pending_rotations)),
             _ => state,
         })
     }

@@ -33,6 +33,9 @@ pub struct Propagation {
     pub channels: BTreeMap<Region, ChannelProgress>,
     /// How many custom key stores are connecting or disconnecting.
     pub stores_in_transition: usize,
+    /// How many rotations are about to complete, because their hold has ended.
+    #[serde(default)]
+    pub rotations_released: usize,
 }
 
 /// The progress of both directions between this Region and another.
@@ -88,6 +91,7 @@ impl FaultEffects {
         Ok(Propagation {
             channels: state.peer_regions().map(channel).collect(),
             stores_in_transition: in_transition.count(),
+            rotations_released: self.released_rotations(&state).len(),
         })
     }
 

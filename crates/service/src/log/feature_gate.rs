@@ -12,6 +12,7 @@ pub(super) fn required_by(command: &Command) -> Option<Feature> {
         | ConnectCustomKeyStore(_)
         | DisconnectCustomKeyStore(_)
         | CreateKeyInStore(_) => Some(Feature::KeyStores),
+        StartHeldRotation(_) => Some(Feature::HeldRotations),
         // Every supported release knows these. A new command does not belong here.
         CreateKey(_)
         | EnableKey(_)
@@ -42,6 +43,7 @@ pub(super) fn required_by(command: &Command) -> Option<Feature> {
         | ConfirmClock(_)
         | RaiseFeatureLevel(_)
         | RotateKeys(_)
+        | CompleteRotations(_)
         | Deliver(_)
         | DeliverWithBacklog(_)
         | Delivered(_)

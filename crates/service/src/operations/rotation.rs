@@ -3,8 +3,8 @@
 //! The `clock` module runs the automatic rotations when they are due. [`Family`](keyrum_state::Family) defines the
 //! terms for a multi-Region key.
 //!
-//! A rotation takes effect immediately. So that tests can observe one in progress, a completed rotation is still
-//! reported as in progress in two cases:
+//! A rotation takes effect immediately, unless it waits for replicas or is [kept pending](crate::clock::held_rotations).
+//! So that tests can observe one in progress, a completed rotation is still reported as in progress in two cases:
 //!
 //! - It is *recent*: on demand, and younger than two seconds or the `hold_transient` setting. A test can end this early
 //!   with the `settle` control operation.
@@ -156,7 +156,7 @@ impl Service {
             .map(drop)
     }
 
-    /// Rotates a key's material immediately.
+    /// Rotates a key's material, or starts a rotation that stays pending.
     pub async fn rotate_key_on_demand(
         &self,
         ctx: &RequestContext,
@@ -164,12 +164,16 @@ impl Service {
     ) -> Result<RotateKeyOnDemandOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let material = self.secrets().new_symmetric_material(key);
-        self.log()
-            .propose(
-                ctx,
-                Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }),
-            )
-            .await?;
+        let rotation = command::RotateKeyOnDemand { key, material };
+        let hold = self.faults().rotation_hold(key);
+        let command = match hold {
+            Some(_) => command::StartHeldRotation { rotation }.into(),
+            None => rotation.into(),
+        };
+        self.log().propose(ctx, command).await?;
+        if let Some(hold) = hold {
+            hold.count_effect();
+        }
         Ok(RotateKeyOnDemandOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
         })
@@ -313,15 +317,13 @@ fn on_demand_started(
     now: UnixMillis,
     hold_duration: Duration,
 ) -> Option<UnixMillis> {
-    let pending = rotation.pending.as_ref();
-    let pending = pending.filter(|pending| pending.kind == RotationKind::OnDemand);
     let mut completed = rotation.rotations.iter().rev();
     let completed = completed.find(|completed| completed.kind == RotationKind::OnDemand);
     let completed = completed.map(|completed| completed.at);
     // A replica's rotation date is by the primary Region's clock, which may be far ahead.
     let age = |at: &UnixMillis| Duration::from_millis(now.0.abs_diff(at.0));
     let recent = completed.filter(|at| age(at) < hold_duration.max(ON_DEMAND_REPORTED_FOR));
-    pending.map(|pending| pending.started).or(recent)
+    rotation.on_demand_pending_since().or(recent)
 }
 
 /// Returns whether rotation is reported as disabled although it is enabled, which is the case for new AWS managed keys.

@@ -312,6 +312,8 @@ impl RequestConditions for Command {
             | Self::DisableKeyRotation(_)
             | Self::RotateKeyOnDemand(_)
             | Self::RotateKeys(_)
+            | Self::StartHeldRotation(_)
+            | Self::CompleteRotations(_)
             | Self::Deliver(_)
             | Self::DeliverWithBacklog(_)
             | Self::Delivered(_)

@@ -540,6 +540,20 @@ pub struct ChangeIdentities {
     pub put: Option<Identity>,
 }
 
+/// Starts an on-demand rotation that stays pending even if the key has no replicas, until [`CompleteRotations`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartHeldRotation {
+    pub rotation: RotateKeyOnDemand,
+}
+
+/// Completes the pending rotations of keys without replicas. Internal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompleteRotations {
+    /// Each key with its new material, so that a late command cannot complete a later rotation. Only the first 256
+    /// count.
+    pub rotations: Vec<(KeyRef, MaterialId)>,
+}
+
 /// An automatic rotation that is due, with its new key material.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DueRotation {

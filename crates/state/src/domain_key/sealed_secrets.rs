@@ -105,6 +105,19 @@ impl WithSecrets for command::RotateKeyOnDemand {
     }
 }
 
+impl WithSecrets for command::StartHeldRotation {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.rotation.secrets()
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        self.rotation.secrets_mut(account)
+    }
+}
+
 impl WithSecrets for command::ImportKeyMaterial {
     fn secrets(&self) -> Vec<&SealedMaterial> {
         vec![&self.material.sealed]

@@ -12,7 +12,7 @@
 //! primary deletes it; see `multi_region::imports`. The record that starts a rotation makes the version permanent on
 //! every member, so that no member uses material that another lacks.
 //!
-//! Deviation: once the rotation of a multi-Region key has started, deleting the new material on the primary does not
+//! Deviation: once a pending rotation has started, deleting the new material on the key or its primary does not
 //! cancel it. The rotation completes, and the key waits for the bytes. In AWS KMS, the rotation lapses unless the
 //! material is replaced.
 //!

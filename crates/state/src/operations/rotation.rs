@@ -14,14 +14,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_types::{KeySpec, KeyState, Mechanism, Origin, RotationDays, RotationKind, UnixMillis};
+use keyrum_types::{
+    KeySpec, KeyState, MaterialId, Mechanism, Origin, RotationDays, RotationKind, UnixMillis,
+};
 
 use crate::authorization::access::Permitted;
 use crate::operations::import;
-use crate::operations::rotation_steps::{rotation_event, rotation_of, update_rotation};
+use crate::operations::rotation_steps::{
+    completion_event, rotation_event, rotation_of, update_rotation,
+};
 use crate::records::rotation::{NEVER, Rotation, due_date};
 use crate::records::row::{Row, RowName};
-use crate::{DueRotation, Event, Key, MaterialVersion, Outcome, Refusal, State, multi_region};
+use crate::{
+    DueRotation, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State,
+    multi_region,
+};
 
 /// The maximum number of rotations that one `RotateKeys` command performs. It bounds the size of the outcome.
 pub const ROTATE_KEYS_MAX: usize = 256;
@@ -91,6 +98,77 @@ pub(crate) fn rotate_on_demand(
     material: &MaterialVersion,
     at: UnixMillis,
 ) -> Outcome {
+    let material = check_on_demand(state, target, material, at)?;
+    let start = |material| {
+        start_rotation(
+            state,
+            target.key(),
+            &material,
+            at,
+            RotationKind::OnDemand,
+            None,
+        )
+    };
+    Ok(material.map(start).unwrap_or_default())
+}
+
+/// Decides `StartHeldRotation`. The key keeps its current material, as it does in AWS KMS while a rotation is in
+/// progress.
+pub(crate) fn start_held(
+    state: &State,
+    target: &Permitted<'_>,
+    material: &MaterialVersion,
+    at: UnixMillis,
+) -> Outcome {
+    state.require(Feature::HeldRotations)?;
+    let key = target.reference();
+    let Some(mut material) = check_on_demand(state, target, material, at)? else {
+        return Ok(vec![]);
+    };
+    // Imported bytes stay in the imports row, where they can be deleted and are never sent to a later replica.
+    if target.key().origin == Origin::External {
+        material = MaterialVersion::without_bytes(material.id);
+    }
+    let started = Event::KeyRotationStarted {
+        key,
+        material,
+        at,
+        kind: RotationKind::OnDemand,
+        next: None,
+    };
+    Ok(multi_region::announce_rotation(state, key, vec![started]))
+}
+
+/// Decides `CompleteRotations`. As in AWS KMS, a rotation completes even if the key has been disabled or scheduled for
+/// deletion since it started.
+pub(crate) fn complete_held(
+    state: &State,
+    rotations: &[(KeyRef, MaterialId)],
+    at: UnixMillis,
+) -> Outcome {
+    state.require(Feature::HeldRotations)?;
+    let complete = |&(key_ref, material): &(KeyRef, MaterialId)| {
+        let key = state.key(key_ref)?;
+        let pending = state
+            .held_rotation(key_ref)
+            .filter(|pending| pending.material.id == material)?;
+        let completed = completion_event(key, pending, at)?;
+        let mut events = multi_region::announce_rotation(state, key_ref, vec![completed]);
+        events.extend(import::expire_after_rotation(state, key, material, at));
+        Some(events)
+    };
+    let batch = BTreeSet::from_iter(rotations.iter().take(ROTATE_KEYS_MAX));
+    Ok(batch.into_iter().filter_map(complete).flatten().collect())
+}
+
+/// Checks a request for an on-demand rotation. Returns the material to rotate to, or `None` if the request joins the
+/// on-demand rotation that is still pending.
+fn check_on_demand(
+    state: &State,
+    target: &Permitted<'_>,
+    material: &MaterialVersion,
+    at: UnixMillis,
+) -> Result<Option<MaterialVersion>, Refusal> {
     let key = target.reference();
     // On-demand rotation also supports imported material. For a key in a custom key store, the call below always fails.
     match target.key().origin {
@@ -103,9 +181,8 @@ pub(crate) fn rotate_on_demand(
     let no_rotation = Rotation::default();
     let rotation = state.rotation(key).map_or(&no_rotation, Arc::as_ref);
     let in_progress = rotation.pending.as_ref();
-    // A repeated request joins the on-demand rotation that is still waiting for the replicas.
-    if in_progress.is_some_and(|pending| pending.kind == RotationKind::OnDemand) {
-        return Ok(vec![]);
+    if rotation.on_demand_pending_since().is_some() {
+        return Ok(None);
     }
     // A key with imported material rotates to its pending import, never to generated material.
     let imported = match target.key().origin {
@@ -131,15 +208,7 @@ pub(crate) fn rotate_on_demand(
             state: KeyState::PendingImport,
         });
     }
-    let kind = RotationKind::OnDemand;
-    Ok(start_rotation(
-        state,
-        target.key(),
-        material,
-        at,
-        kind,
-        None,
-    ))
+    Ok(Some(material.clone()))
 }
 
 /// Returns the events of a rotation. It completes immediately for a key without replicas, and otherwise stays pending
@@ -273,11 +342,11 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use keyrum_types::{KeyId, KeyUsage, MaterialId, MultiRegionRole, SealedMaterial};
+    use keyrum_types::{KeyId, KeyUsage, MultiRegionRole, SealedMaterial};
 
     use super::*;
     use crate::records::rotation::{AutomaticRotation, PendingRotation};
-    use crate::{Caller, KeyRef, NoConditions, permit_key};
+    use crate::{Caller, NoConditions, permit_key};
 
     /// Catches missed dates that cause more than one rotation, and a schedule that drifts or stops advancing.
     #[test]
@@ -305,8 +374,8 @@ mod tests {
         state.put(Row::Rotation { key, rotation });
     }
 
-    /// Catches a second rotation that starts while one is pending, which only keys with replicas can have. A repeated
-    /// on-demand rotation must succeed without effect, and an automatic rotation must wait.
+    /// Catches a second rotation that starts while one is pending. A repeated on-demand rotation must succeed without
+    /// effect, and an automatic rotation must wait.
     #[test]
     fn at_most_one_rotation_is_pending() {
         let account = "000000000001".parse().unwrap();

@@ -21,8 +21,16 @@ pub struct Rotation {
     pub on_demand_count: u8,
     /// The completed rotations, oldest first.
     pub rotations: Vec<CompletedRotation>,
-    /// The rotation in progress. Always `None` for a key without replicas, whose rotations complete immediately.
+    /// The rotation in progress. A key without replicas has one only if a test holds it.
     pub pending: Option<PendingRotation>,
+}
+
+impl Rotation {
+    /// Returns the start of the pending rotation, if it is on demand.
+    pub fn on_demand_pending_since(&self) -> Option<UnixMillis> {
+        let pending = self.pending.as_ref()?;
+        (pending.kind == RotationKind::OnDemand).then_some(pending.started)
+    }
 }
 
 /// The schedule of a key's automatic rotation.
@@ -46,7 +54,7 @@ pub struct CompletedRotation {
     pub kind: RotationKind,
 }
 
-/// A rotation of a multi-Region key that is waiting for the replicas to confirm its material.
+/// A rotation that is waiting for the replicas to confirm its material, or for a test to release it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRotation {
     /// The version that will become current. For imported material it has no bytes, which are in

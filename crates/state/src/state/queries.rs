@@ -19,9 +19,9 @@ use super::{LEAST_ALIAS, State, least_key_id};
 use crate::digest::RowHash;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
-use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject};
+use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject, Transition};
 use crate::records::import;
-use crate::records::rotation::Rotation;
+use crate::records::rotation::{PendingRotation, Rotation};
 use crate::records::row::{DedupWindow, Registers, Row};
 use crate::{Alias, Digest, Feature, Imports, Key, KeyRef, LastUse, MaterialVersion, Refusal};
 
@@ -95,6 +95,22 @@ impl State {
         };
         let keys = self.rotations.keys().filter(is_own);
         keys.filter_map(|key| self.rotation(*key))
+    }
+
+    /// Returns each key whose rotation waits only for a `CompleteRotations` command, with its new material.
+    pub fn held_rotations(&self) -> impl Iterator<Item = (KeyRef, MaterialId)> {
+        let keys = self.rotations_requested.keys();
+        keys.filter_map(|(_, key)| Some((*key, self.held_rotation(*key)?.material.id)))
+    }
+
+    /// Returns a key's pending rotation, unless the multi-Region protocol will complete it.
+    pub(crate) fn held_rotation(&self, key: KeyRef) -> Option<&PendingRotation> {
+        let is_alone = self.family(key).is_none_or(|family| {
+            family.is_primary_in(self.region())
+                && family.roster.len() == 1
+                && family.transition == Transition::Settled
+        });
+        self.rotation(key)?.pending.as_ref().filter(|_| is_alone)
     }
 
     /// Returns the earliest time, by the Region's clock, at which an automatic rotation is due.

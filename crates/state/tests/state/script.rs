@@ -449,6 +449,7 @@ impl Script {
                 | Command::ConfirmClock(_)
                 | Command::RaiseFeatureLevel(_)
                 | Command::RotateKeys(_)
+                | Command::CompleteRotations(_)
                 | Command::Deliver(_)
                 | Command::Delivered(_)
                 | Command::DeferMessages(_)

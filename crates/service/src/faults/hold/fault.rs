@@ -9,7 +9,8 @@
 //! depends only on the contents of the outbox, never on time.
 //!
 //! The rotation of a single-Region key is one command, so there is no message to hold. For such a key, the fault
-//! changes only the responses of GetKeyRotationStatus and ListKeyRotations.
+//! changes only the responses of GetKeyRotationStatus and ListKeyRotations, unless it has the option
+//! [`pending_rotations`](crate::clock::held_rotations).
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -18,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use keyrum_peers::faults::{CapturedFault, Fault, HeldKey};
 use keyrum_runtime::lock;
 use keyrum_state::{Feature, KeyRef, Message, State};
-use keyrum_types::Region;
+use keyrum_types::{MaterialId, Region};
 use tokio::sync::watch;
 
 use crate::faults::FaultEffects;
@@ -27,6 +28,7 @@ use crate::faults::FaultEffects;
 pub(crate) struct HoldCapture {
     /// The only key that is held, or `None` if all keys are.
     key: Option<HeldKey>,
+    pending_rotations: bool,
     /// The state when the fault was injected. Its messages and rotations are not held.
     state_at_injection: Arc<State>,
     /// The number of the last message that `step` has released, for each Region.
@@ -34,9 +36,10 @@ pub(crate) struct HoldCapture {
 }
 
 impl HoldCapture {
-    pub(crate) fn new(before: Arc<State>, key: Option<HeldKey>) -> Self {
+    pub(crate) fn new(before: Arc<State>, key: Option<HeldKey>, pending_rotations: bool) -> Self {
         Self {
             key,
+            pending_rotations,
             state_at_injection: before,
             released: Mutex::default(),
         }
@@ -98,6 +101,22 @@ impl FaultEffects {
     /// Returns whether a hold covers this key.
     pub(crate) fn is_key_held(&self, key: KeyRef) -> bool {
         self.active_holds().iter().any(|(hold, _)| hold.covers(key))
+    }
+
+    /// Returns a hold that keeps this key's on-demand rotations pending, if there is one.
+    pub(crate) fn rotation_hold(&self, key: KeyRef) -> Option<CapturedFault> {
+        let mut holds = self.active_holds().into_iter();
+        holds
+            .find_map(|(hold, fault)| (hold.pending_rotations && hold.covers(key)).then_some(fault))
+    }
+
+    /// Returns the pending rotations whose hold has ended, each with its new material.
+    pub(crate) fn released_rotations(&self, state: &State) -> Vec<(KeyRef, MaterialId)> {
+        let held = state
+            .held_rotations()
+            .filter(|_| state.has(Feature::HeldRotations));
+        held.filter(|(key, _)| self.rotation_hold(*key).is_none())
+            .collect()
     }
 
     pub(crate) fn fault_changes(&self) -> FaultChanges {

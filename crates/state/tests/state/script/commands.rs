@@ -96,9 +96,13 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "DisableKeyRotation" => {
             Command::DisableKeyRotation(command::DisableKeyRotation { key: line.key(0) })
         }
-        "RotateKeyOnDemand" => Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
-            key: line.key(0),
-            material: material(line.option("material").unwrap().parse().unwrap()),
+        "RotateKeyOnDemand" => rotation(line).into(),
+        "StartHeldRotation" => Command::StartHeldRotation(command::StartHeldRotation {
+            rotation: rotation(line),
+        }),
+        // The rotation is listed twice, and must still complete only once.
+        "CompleteRotations" => Command::CompleteRotations(command::CompleteRotations {
+            rotations: vec![(line.key(0), rotation(line).material.id); 2],
         }),
         "RotateKeys" => Command::RotateKeys(command::RotateKeys {
             rotations: line
@@ -337,5 +341,12 @@ fn due_rotation(word: &str, state: &State) -> DueRotation {
             date => parse_seconds(date),
         },
         material: material(number.parse().unwrap()),
+    }
+}
+
+fn rotation(line: &Line<'_>) -> command::RotateKeyOnDemand {
+    command::RotateKeyOnDemand {
+        key: line.key(0),
+        material: material(line.option("material").unwrap().parse().unwrap()),
     }
 }

@@ -1,0 +1,38 @@
+//! Completes the rotations that a `hold` fault with the option `pending_rotations` has kept pending.
+//!
+//! Under such a hold, RotateKeyOnDemand proposes `StartHeldRotation`, so the pending rotation is in the log, although
+//! the fault is not. The leader completes every such rotation that no hold covers. No rotation therefore outlives its
+//! hold, whether that is cleared, expires, or is lost in a restart or a restore.
+
+use std::sync::atomic::Ordering;
+
+use keyrum_consensus::ReadMode;
+use keyrum_state::{ROTATE_KEYS_MAX, command};
+
+use super::Scheduler;
+use crate::ServiceError;
+
+impl Scheduler {
+    /// Completes the rotations that no hold covers, without waiting for the leader to notice them. Afterwards this node
+    /// no longer reports a past rotation as in progress.
+    pub async fn finish_rotations(&self) -> Result<(), ServiceError> {
+        self.group.read(ReadMode::Linearizable).await?;
+        self.complete_released_rotations().await?;
+        let settled_at = &self.faults.hold().settled_at_ms;
+        settled_at.fetch_max(self.group.state().clock().0, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Completes the held rotations in this node's state that no hold covers, and waits until this node has applied that.
+    pub(super) async fn complete_released_rotations(&self) -> Result<(), ServiceError> {
+        let released = self.faults.released_rotations(&self.group.state());
+        for batch in released.chunks(ROTATE_KEYS_MAX) {
+            let complete = command::CompleteRotations {
+                rotations: batch.to_vec(),
+            };
+            self.log.propose_as_region(complete.into()).await?;
+            self.group.read(ReadMode::Linearizable).await?;
+        }
+        Ok(())
+    }
+}
