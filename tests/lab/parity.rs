@@ -4,7 +4,7 @@ use std::process::Command;
 
 use keyrum_lab::experiment::Experiment;
 use keyrum_lab::measure::Measurements;
-use keyrum_lab::scenario::{ExecutionMode, FaultKind, Scenario, Setting};
+use keyrum_lab::scenario::{Component, ExecutionMode, FaultKind, Scenario, Setting};
 use keyrum_tests::keyrum;
 
 use crate::lab::run::run_scenario;
@@ -22,8 +22,8 @@ const SEEDS: u64 = 5;
 /// Returns a scenario with one fault of this kind on the first Region's leader, for 5 of 12 seconds.
 fn scenario(kind: FaultKind) -> String {
     let (regions, workload) = match kind.component() {
-        "courier" => (2, "primary-moves"),
-        "key stores" => (1, "key-stores"),
+        Component::Courier => (2, "primary-moves"),
+        Component::KeyStores => (1, "key-stores"),
         _ => (1, "counters"),
     };
     let nodes = if kind == FaultKind::Ring { 5 } else { 3 };

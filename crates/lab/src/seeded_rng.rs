@@ -33,6 +33,12 @@ impl SeededRng {
         self.below(100) < probability
     }
 
+    /// Returns true with the given probability in millionths. For a whole percentage, it agrees with [`Self::percent`].
+    pub fn per_million(&mut self, probability: u64) -> bool {
+        let number = self.below(1_000_000);
+        number % 100 * 10_000 + number / 100 < probability
+    }
+
     /// Returns an index below `length`, which must be at least 1.
     pub fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64))

@@ -114,6 +114,19 @@ pub(crate) fn node_name(location: NodeLocation) -> NodeName {
     }
 }
 
+/// Returns the index of a Region that the scenario's validation has accepted.
+pub(crate) fn index_of(region: &Region) -> usize {
+    region_index(region.as_str()).expect("a simulated topology has only the standard Regions")
+}
+
+/// Returns the location of the node with this name.
+pub(crate) fn location_of(name: &NodeName) -> NodeLocation {
+    NodeLocation {
+        region: index_of(&name.region),
+        node: name.id,
+    }
+}
+
 /// Returns the index of a host's Region, or `None` if the host does not run a node.
 pub(crate) fn region_of(host: &str) -> Option<usize> {
     // The hosts of the first Region are named `node-ID`, and those of the other Regions `REGION-ID`.

@@ -6,6 +6,7 @@
 //!
 //! A fault that is injected into a mock, such as an outage, affects only requests that use a custom key store.
 
+use keyrum_control::faults::MockStore;
 use keyrum_runtime::World;
 use keyrum_service::{HsmClusterConfig, KeyStoreBackends};
 use keyrum_xks::{Hsm, KeyStoreFault, MOCK_CLUSTER_ID, MOCK_PROXY_HOST, MockKeyStore};
@@ -44,9 +45,14 @@ impl MockKeyStores {
 
     /// Injects a fault into each mock to which it applies. `fault_number` is the fault's index in the run's fault plan,
     /// and identifies the fault to `clear`.
-    pub(crate) fn inject(&self, fault_number: usize, fault: &KeyStoreFault) {
-        for (mock, is_hsm) in [(&self.proxy, false), (&self.hsm, true)] {
-            if fault.applies_to(is_hsm) {
+    pub(crate) fn inject(
+        &self,
+        fault_number: usize,
+        fault: &KeyStoreFault,
+        only: Option<MockStore>,
+    ) {
+        for (mock, store) in [(&self.proxy, MockStore::Proxy), (&self.hsm, MockStore::Hsm)] {
+            if fault.applies_to(store == MockStore::Hsm) && only.is_none_or(|only| only == store) {
                 let injected = mock.inject_fault(fault_number as u64, fault, None);
                 injected.expect("an in-memory mock has no file writes that could fail");
             }

@@ -86,7 +86,7 @@ pub(crate) enum LinkEffect {
     Held,
     /// Traffic has a higher latency.
     Slow,
-    /// This percentage of segments must be retransmitted.
+    /// This many of a million segments must be retransmitted.
     Lost(u64),
     /// This percentage of RPCs and responses arrives twice.
     Duplicated(u64),
@@ -198,7 +198,7 @@ impl SharedNetwork {
         let link_effects = links.get(from).and_then(|by_receiver| by_receiver.get(to));
         for (fault, active) in link_effects.into_iter().flatten() {
             match active {
-                LinkEffect::Lost(percent) => faults.lose = Some((*fault, *percent)),
+                LinkEffect::Lost(per_million) => faults.lose = Some((*fault, *per_million)),
                 LinkEffect::Duplicated(percent) => faults.duplicate = Some((*fault, *percent)),
                 LinkEffect::Reordered(percent) => faults.reorder = Some((*fault, *percent)),
                 LinkEffect::Dropped

@@ -110,7 +110,7 @@ impl FaultTable {
             let known = FaultKind::ALL
                 .into_iter()
                 .find(|known| known.name() == kind);
-            let component = known.map_or("", FaultKind::component);
+            let component = known.map_or("", |kind| kind.component().name());
             (component, kind.to_string(), *began, took_effect, effects)
         };
         let mut rows: Vec<_> = metrics.faults.iter().map(row).collect();

@@ -5,6 +5,7 @@
 
 use keyrum_reference::check_generated;
 
+use keyrum_lab::scenario::FaultKind;
 use syn::{Expr, Item};
 
 use crate::markdown::{code, table};
@@ -37,9 +38,8 @@ fn constant_rows<'s>(
     rows.elems.iter().map(cells).collect()
 }
 
-/// Returns the doc comment of the variant of `owner` that `cell` names.
-fn variant_doc(owner: Definition<'_>, cell: &Expr) -> String {
-    let name = &ExpressionContents::of(cell).names[0];
+/// Returns the doc comment of the variant of `owner` with this name.
+fn variant_doc(owner: Definition<'_>, name: &str) -> String {
     let Item::Enum(item) = owner.item else {
         panic!("{name} must be a variant of an enum");
     };
@@ -58,21 +58,22 @@ fn name_as_code(cell: &Expr) -> String {
 fn fault_kinds(source: &SourceTree) -> String {
     // Several crates have types of the same name, so each lookup also names one member of the type.
     let kinds = source.type_having("FaultKind", "Blackout");
-    let row = |cells: Vec<&Expr>| {
-        let settings = ExpressionContents::of(cells[2]).names;
-        let settings: Vec<_> = settings
-            .iter()
-            .map(|setting| code(snake_case(setting)))
-            .collect();
+    let row = |kind: FaultKind| {
+        let settings = Vec::from_iter(
+            kind.settings()
+                .iter()
+                .map(|setting| code(setting.to_string())),
+        );
         let settings = if settings.is_empty() {
             "none".to_owned()
         } else {
             settings.join(", ")
         };
-        let doc = variant_doc(kinds, cells[0]);
-        vec![name_as_code(cells[1]), settings, doc]
+        let variant = format!("{kind:?}");
+        let doc = variant_doc(kinds, variant.split('(').next().unwrap());
+        vec![code(kind.name()), settings, doc]
     };
-    let mut rows = Vec::from_iter(constant_rows(source, "TABLE", kinds).into_iter().map(row));
+    let mut rows = Vec::from_iter(FaultKind::ALL.map(row));
     // Consecutive kinds with the same settings and effect share a row.
     rows.dedup_by(|next, row| {
         let same = next[1..] == row[1..];
@@ -87,7 +88,7 @@ fn fault_kinds(source: &SourceTree) -> String {
 fn events(source: &SourceTree) -> String {
     let events = source.type_having("Event", "VoteWon");
     let row = |cells: Vec<&Expr>| {
-        let doc = variant_doc(events, cells[0]);
+        let doc = variant_doc(events, &ExpressionContents::of(cells[0]).names[0]);
         vec![name_as_code(cells[1]), doc]
     };
     let rows = constant_rows(source, "NAMES", events).into_iter().map(row);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_checkers::{Checker, History, ResultBuilder};
 
 use crate::experiment::{Call, CheckResult, EXERCISED, Experiment, FaultWindow};
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::{Component, FaultKind, Scenario};
 
 pub(super) const CHECKER: Checker = Checker {
     name: EXERCISED,
@@ -70,7 +70,8 @@ pub fn may_affect_call(call: &Call, fault: &FaultWindow) -> bool {
     // between Regions, and of key stores are not local.
     let is_between_regions =
         fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
-    let is_local = kind.is_some_and(|kind| !matches!(kind.component(), "courier" | "key stores"))
+    let is_local = kind
+        .is_some_and(|kind| !matches!(kind.component(), Component::Courier | Component::KeyStores))
         && !is_between_regions;
     let reaches_region = !is_local
         || fault
@@ -108,8 +109,12 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
     };
     // A fault is untested if the run does not involve its Region. Faults of couriers, key stores and clocks are exempt.
     let is_untested = |fault: &FaultWindow| {
-        let is_shared = FaultKind::from_name(&fault.kind)
-            .is_some_and(|kind| matches!(kind.component(), "courier" | "key stores" | "clock"));
+        let is_shared = FaultKind::from_name(&fault.kind).is_some_and(|kind| {
+            matches!(
+                kind.component(),
+                Component::Courier | Component::KeyStores | Component::Clock
+            )
+        });
         !is_shared
             && fault
                 .region

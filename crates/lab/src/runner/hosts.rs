@@ -13,7 +13,7 @@ use keyrum_control::Failure;
 use keyrum_types::NodeId;
 
 use super::namespace::{Programs, run_command};
-use crate::scenario::{ExecutionMode, FaultKind, Scenario};
+use crate::scenario::{Component, ExecutionMode, FaultKind, Scenario};
 
 /// The bridge's address, which the runner, its clients and the cluster's endpoint use.
 pub(super) const RUNNER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
@@ -35,15 +35,8 @@ pub(super) fn check_scenario(
     let random = scenario.random.iter();
     let random = random.flat_map(|random| random.kinds(execution_mode, &scenario.topology));
     // A node with a corrupted disk is replaced by a new node.
-    let changes_membership = |kind: &FaultKind| {
-        matches!(
-            kind,
-            FaultKind::MemberAdded
-                | FaultKind::MemberRemoved
-                | FaultKind::BitFlip
-                | FaultKind::Tear
-        )
-    };
+    let changes_membership =
+        |kind: &FaultKind| kind.adds_node() || kind.component() == Component::Members;
     let scripted = scenario
         .script()
         .into_iter()

@@ -10,32 +10,33 @@
 //! The *program* is the user's application under test, if the run has one. It can inject faults too, so this module
 //! registers its own faults with `ProgramFaults` to keep the two apart.
 
+mod apply;
+mod clear;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_control::faults::{self, FaultInjector, FaultsByNode, StoreFault, effect_count};
-use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
+use keyrum_control::faults::{self, FaultInjector, FaultsByNode, effect_count};
+use keyrum_control::supervisor::protocol::{PowerLoss, Request};
 use keyrum_control::{Failure, clock, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::Fault;
-use keyrum_server::admin::bodies::AdvanceClockRequest;
 use keyrum_types::{NodeId, Region};
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
 
 use super::fault_schedule::{FaultSchedule, FaultTransition};
-use super::packets::{self, NodeAddresses, PacketFilter};
+use super::packets::PacketFilter;
 use super::processes;
 use super::program_faults::{ProgramFaults, StopKind};
 
 use super::observer::{self, Observations};
 use crate::experiment::FaultWindow;
-use crate::scenario::{FaultKind, FaultPlan, Origin, Unsynced, cut_links};
+use crate::scenario::effect::{Effect, StopMode, cut_links};
+use crate::scenario::{FaultPlan, Origin};
 use crate::script::ControlRequest;
 use crate::seeded_rng::SeededRng;
 use crate::workload::recorder::Recorder;
@@ -64,8 +65,8 @@ enum Undo {
     Restart(Vec<NodeName>),
     /// Restart the nodes that lost power.
     RestorePower(PowerCut),
-    /// Resume the node that was paused.
-    Resume(NodeName),
+    /// Resume the nodes that were paused.
+    Resume(Vec<NodeName>),
     /// Restart the node, and replace it if it fails to start.
     Replace(NodeName),
     /// Clear the fault with this number in the mock key stores.
@@ -325,14 +326,12 @@ impl ScenarioInjector {
             .map(|node| node.id)
             .collect();
         let fault = fault.resolve_nodes(&members, self.observations.leader(region.as_str()))?;
-        let ended_by_kill = self.faults_ended_by(&fault, &injector).await;
+        let nodes = Vec::from_iter(injector.nodes.keys().cloned());
+        let effects = fault.effects(&nodes, self.seed)?;
+        let ended_by_kill = self.faults_ended_by(&effects, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
-        let regions = injector.regions().into_iter();
-        let nodes: Vec<NodeName> = regions
-            .flat_map(|region| injector.nodes_of(region))
-            .collect();
-        window.cut_links = cut_links(&fault.node_faults(&nodes)?, &nodes);
-        let applied = self.apply(plan_index, &injector, &fault).await;
+        window.cut_links = cut_links(&effects, &nodes);
+        let applied = self.apply(plan_index, &injector, effects).await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
         for (ended_index, effects) in ended_by_kill {
             let window_index = self.active[&ended_index].0;
@@ -343,8 +342,8 @@ impl ScenarioInjector {
         match applied? {
             Some(undo) => {
                 let stopped = match &undo {
-                    Undo::Restart(nodes) => &nodes[..],
-                    Undo::Resume(node) | Undo::Replace(node) => std::slice::from_ref(node),
+                    Undo::Restart(nodes) | Undo::Resume(nodes) => &nodes[..],
+                    Undo::Replace(node) => std::slice::from_ref(node),
                     Undo::RestorePower(power_cut) => &power_cut.nodes[..],
                     Undo::ClearParts { .. } | Undo::ClearKeyStore(_) => &[],
                 };
@@ -373,27 +372,18 @@ impl ScenarioInjector {
         Ok(())
     }
 
-    /// Returns the plan index and the effect count of each fault that exists only in processes that `kill` is about to
+    /// Returns the plan index and the effect count of each fault that exists only in processes that `effects` are about to
     /// stop, because the counts vanish with those processes. Notes the kill in the description of each affected fault.
     async fn faults_ended_by(
         &mut self,
-        kill: &FaultPlan,
+        effects: &[Effect],
         injector: &FaultInjector,
     ) -> Vec<(usize, u64)> {
-        let kills_nodes = matches!(
-            kill.kind,
-            FaultKind::Crash
-                | FaultKind::Blackout
-                | FaultKind::BitFlip
-                | FaultKind::Tear
-                | FaultKind::LostWrites
-                | FaultKind::TornWrites
-        );
-        if !kills_nodes {
-            return Vec::new();
-        }
         let is_killed = |node: &NodeName| {
-            node.region == kill.region() && kill.node_id().is_none_or(|id| id == node.id)
+            effects.iter().any(|effect| {
+matches!(effect, Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }) if nodes.contains(node))
+|| matches!(effect, Effect::Corrupt(corrupted, ..) if corrupted == node)
+})
         };
         let mut ended = Vec::new();
         for (plan_index, (window_index, undo)) in &self.active {
@@ -426,403 +416,14 @@ impl ScenarioInjector {
         ended
     }
 
-    /// Applies a fault to the cluster, and returns the action that ends it. Returns `None` for an instantaneous fault,
-    /// such as a membership change.
-    async fn apply(
-        &mut self,
-        plan_index: usize,
-        injector: &FaultInjector,
-        fault: &FaultPlan,
-    ) -> Result<Option<Undo>, Failure> {
-        if let Some(power_cut) = self.cut_power(injector, fault).await? {
-            return Ok(Some(Undo::RestorePower(power_cut)));
-        }
-        if let FaultKind::Store(store_fault) = fault.kind {
-            let fault_number = injector.allocate_number(&[]).await?;
-            self.program_faults.register_lab_fault(fault_number);
-            let mock_fault = store_fault.to_key_store_fault(fault.latency.unwrap_or_default());
-            injector
-                .stores
-                .inject(fault_number, &mock_fault, None, None)?;
-            return Ok(Some(Undo::ClearKeyStore(fault_number)));
-        }
-        let region = fault.region();
-        let node = NodeName {
-            region: region.clone(),
-            id: fault.node_id().unwrap_or_default(),
-        };
-        // These kinds are requests to the supervisor, or to the Region's leader.
-        match fault.kind {
-            FaultKind::Crash => {
-                self.request_for_node(|node| Request::Kill { node, for_ms: None }, &node)
-                    .await?;
-                return Ok(Some(Undo::Restart(vec![node])));
-            }
-            FaultKind::Blackout => {
-                let nodes = injector.nodes_of(&region);
-                self.kill_all_or_none(&nodes).await?;
-                return Ok(Some(Undo::Restart(nodes)));
-            }
-            FaultKind::Pause => {
-                self.request_for_node(|node| Request::Pause { node, for_ms: None }, &node)
-                    .await?;
-                return Ok(Some(Undo::Resume(node)));
-            }
-            FaultKind::BitFlip | FaultKind::Tear => {
-                self.corrupt_journal(fault.kind, &node).await?;
-                return Ok(Some(Undo::Replace(node)));
-            }
-            FaultKind::MemberAdded => {
-                let node = new_node_name(injector, &region);
-                self.request_for_node(|node| Request::Add { node }, &node)
-                    .await?;
-                return Ok(None);
-            }
-            FaultKind::MemberRemoved => {
-                self.request_for_node(|node| Request::Remove { node }, &node)
-                    .await?;
-                return Ok(None);
-            }
-            FaultKind::TimePasses => {
-                self.advance_clock(injector, fault).await?;
-                return Ok(None);
-            }
-            _ => {}
-        }
-        let undo = self.inject_parts(plan_index, injector, fault, node).await?;
-        Ok(Some(undo))
-    }
-
-    /// Kills `nodes`. If one of them cannot be killed, restarts those that were.
-    async fn kill_all_or_none(&self, nodes: &[NodeName]) -> Result<(), Failure> {
-        for (nth, node) in nodes.iter().enumerate() {
-            let kill = |node| Request::Kill { node, for_ms: None };
-            if let Err(failure) = self.request_for_node(kill, node).await {
-                for killed in &nodes[..nth] {
-                    self.request_for_node(|node| Request::Restart { node }, killed)
-                        .await?;
-                }
-                return Err(failure);
-            }
-        }
-        Ok(())
-    }
-
-    /// Kills a node, and tears its journal or flips a bit in it. Restarts the node if the corruption fails.
-    async fn corrupt_journal(&self, kind: FaultKind, node: &NodeName) -> Result<(), Failure> {
-        self.request_for_node(|node| Request::Kill { node, for_ms: None }, node)
-            .await?;
-        let corrupt = |node| Request::Damage {
-            node,
-            corruption: match kind {
-                FaultKind::Tear => Corruption::Tear,
-                _ => Corruption::Flip,
-            },
-            file: "journal".to_owned(),
-        };
-        if let Err(failure) = self.request_for_node(corrupt, node).await {
-            self.request_for_node(|node| Request::Restart { node }, node)
-                .await?;
-            return Err(failure);
-        }
-        Ok(())
-    }
-
-    /// Advances the clock of the fault's Region through its leader.
-    async fn advance_clock(
-        &self,
-        injector: &FaultInjector,
-        fault: &FaultPlan,
-    ) -> Result<(), Failure> {
-        let (region, by_ms) = (fault.region(), fault.advance_ms());
-        let leader = self.observations.leader(region.as_str());
-        let id = leader.ok_or("the Region has no leader")?;
-        self.program_faults
-            .register_lab_clock_advance(region.as_str(), by_ms);
-        if !fault.is_record_only {
-            let leader = NodeName { region, id };
-            let request = AdvanceClockRequest {
-                by_ms,
-                is_step: false,
-            };
-            injector.nodes[&leader].advance_clock(request).await?;
-        }
-        Ok(())
-    }
-
-    /// Injects a fault that consists of parts on the nodes, a part on the endpoint, or both. `node` is its target.
-    async fn inject_parts(
-        &self,
-        plan_index: usize,
-        injector: &FaultInjector,
-        fault: &FaultPlan,
-        node: NodeName,
-    ) -> Result<Undo, Failure> {
-        let faults = fault.node_faults(&Vec::from_iter(injector.nodes.keys().cloned()))?;
-        let stops_node = faults.iter().any(|(_, fault)| fault.stops_node());
-        let nodes_to_restart = if stops_node { vec![node] } else { Vec::new() };
-        let targets = faults.iter().map(|(node, _)| node.clone()).collect();
-        let (drops_packets, fault_numbers) = self
-            .inject_node_faults(plan_index, faults, injector)
-            .await?;
-        let mut api_fault_number = None;
-        // The fault number 0 is a placeholder until the control plane has assigned one.
-        if let Some(mut api_fault) = fault.api_fault(0, self.seed)? {
-            api_fault.number = injector.allocate_number(&[]).await?;
-            let number = self.api_faults.inject(api_fault)?;
-            self.program_faults.register_lab_fault(number);
-            api_fault_number = Some(number);
-        }
-        Ok(Undo::ClearParts {
-            node_fault_numbers: fault_numbers,
-            targets,
-            drops_packets,
-            nodes_to_restart,
-            api_fault_number,
-        })
-    }
-
-    /// Injects either all of these node faults or none. Returns whether packets are dropped for any of them, and the
-    /// fault numbers of the parts that the nodes implement themselves.
-    async fn inject_node_faults(
-        &self,
-        plan_index: usize,
-        faults: Vec<(NodeName, Fault)>,
-        injector: &FaultInjector,
-    ) -> Result<(bool, Vec<u64>), Failure> {
-        let (packet_faults, emulated_faults): (Vec<_>, Vec<_>) = faults
-            .into_iter()
-            .partition(|(_, fault)| self.packets.is_some() && packets::supports(fault));
-        let mut node_fault_numbers = Vec::new();
-        for batch in batch_by_node(emulated_faults) {
-            let injection = async {
-                let number = injector.allocate_number(&batch).await?;
-                self.program_faults.register_lab_fault(number);
-                injector.inject_parts(number, &batch, None).await?;
-                Ok::<_, Failure>(number)
-            };
-            match injection.await {
-                Ok(number) => node_fault_numbers.push(number),
-                Err(error) => {
-                    clear_node_faults(injector, &node_fault_numbers).await;
-                    return Err(error);
-                }
-            }
-        }
-        let Some(packets) = self.packets.as_ref().filter(|_| !packet_faults.is_empty()) else {
-            return Ok((false, node_fault_numbers));
-        };
-        let nodes = NodeAddresses::find(&self.data_dir)?;
-        if let Err(failure) = packets.inject(plan_index, &packet_faults, &nodes).await {
-            clear_node_faults(injector, &node_fault_numbers).await;
-            return Err(failure);
-        }
-        Ok((true, node_fault_numbers))
-    }
-
-    /// Cuts the power of the fault's nodes if the fault loses or tears unsynced writes. Returns `None` for other
-    /// faults.
-    async fn cut_power(
-        &mut self,
-        injector: &FaultInjector,
-        fault: &FaultPlan,
-    ) -> Result<Option<PowerCut>, Failure> {
-        let torn = match (fault.kind, fault.unsynced) {
-            (FaultKind::LostWrites, _) | (_, Some(Unsynced::Lost)) => false,
-            (FaultKind::TornWrites, _) | (_, Some(Unsynced::Torn)) => true,
-            _ => return Ok(None),
-        };
-        let mut nodes = injector.nodes_of(&fault.region());
-        nodes.retain(|node| fault.node_id().is_none_or(|id| id == node.id));
-        let at_sync = matches!(fault.kind, FaultKind::LostWrites | FaultKind::TornWrites);
-        let loss = PowerLoss {
-            torn_by: torn.then(|| self.rng.between(1, u64::from(u32::MAX)) as u32),
-            after_syncs: at_sync.then(|| fault.after_syncs.unwrap_or(0)),
-        };
-        let lost_changes = self.request_power_loss(&nodes, loss).await?;
-        Ok(Some(PowerCut {
-            nodes,
-            loss,
-            lost_changes,
-        }))
-    }
-
-    /// Requests a power loss from the supervisor. Returns the number of changes that the nodes lost, or `None` if they
-    /// have not lost power yet.
-    async fn request_power_loss(
-        &self,
-        nodes: &[NodeName],
-        loss: PowerLoss,
-    ) -> Result<Option<u64>, Failure> {
-        let nodes: BTreeSet<String> = nodes.iter().map(NodeName::to_string).collect();
-        for node in &nodes {
-            self.program_faults
-                .register_lab_stop(node, StopKind::Killed);
-        }
-        match processes::request(&self.data_dir, Request::CutPower { nodes, loss }).await? {
-            Reply::PowerLost {
-                undone: lost_changes,
-            } => Ok(Some(lost_changes)),
-            Reply::Failed(cause) => Err(cause.into()),
-            _ => Ok(None),
-        }
-    }
-
-    /// Clears an active fault, restarts the nodes that it stopped, and records its end and its effect count.
-    async fn end(&mut self, plan_index: usize) -> Result<(), Failure> {
-        let Some((window_index, undo)) = self.active.remove(&plan_index) else {
-            return Ok(());
-        };
-        let all_fault_numbers = undo.fault_numbers();
-        match undo {
-            Undo::ClearParts {
-                node_fault_numbers,
-                drops_packets,
-                nodes_to_restart,
-                api_fault_number,
-                ..
-            } => {
-                // Clear the parts on the endpoint, in nftables and on the nodes, and add up their effect counts.
-                let cleared = api_fault_number
-                    .into_iter()
-                    .flat_map(|number| self.api_faults.clear(Some(number)));
-                let mut effects_total = cleared.map(|fault| fault.answered).sum();
-                if let Some(packets) = self.packets.as_ref().filter(|_| drops_packets) {
-                    effects_total += packets.clear(plan_index).await?;
-                }
-                if !node_fault_numbers.is_empty() {
-                    effects_total += clear_node_faults(
-                        &processes::injector(&self.data_dir)?,
-                        &node_fault_numbers,
-                    )
-                    .await;
-                }
-                let stopped = !nodes_to_restart.is_empty();
-                // A node that stopped because of the fault cannot report its effect count, so count at least one
-                // effect.
-                self.windows[window_index].effects = Some(if stopped {
-                    1.max(effects_total)
-                } else {
-                    effects_total
-                });
-                self.restart(nodes_to_restart).await?;
-            }
-            Undo::Restart(nodes) => self.restart(nodes).await?,
-            Undo::RestorePower(power_cut) => self.restore_power(window_index, power_cut).await?,
-            Undo::Resume(node) => {
-                for node in self.restartable(vec![node])? {
-                    self.request_for_node(|node| Request::Resume { node }, &node)
-                        .await?;
-                }
-            }
-            Undo::Replace(node) => self.restart_or_replace(&node).await?,
-            Undo::ClearKeyStore(fault_number) => {
-                let cleared = processes::injector(&self.data_dir)?
-                    .stores
-                    .clear(Some(fault_number))?;
-                let calls = cleared.iter().map(StoreFault::calls).sum();
-                self.windows[window_index].effects = Some(calls);
-            }
-        }
-        self.program_faults
-            .unregister_lab_faults(&all_fault_numbers);
-        self.windows[window_index].until_us = Some(self.recorder.now_us());
-        Ok(())
-    }
-
-    /// Restarts those of `nodes` that are [restartable](Self::restartable).
-    async fn restart(&self, nodes: Vec<NodeName>) -> Result<(), Failure> {
-        for node in self.restartable(nodes)? {
-            self.request_for_node(|node| Request::Restart { node }, &node)
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Restarts the nodes that lost power. A node that fails to start is recorded as a cleanup error.
-    async fn restore_power(
-        &mut self,
-        window_index: usize,
-        mut power_cut: PowerCut,
-    ) -> Result<(), Failure> {
-        let restart_request = |node| Request::Restart { node };
-        power_cut.nodes = self.restartable(power_cut.nodes)?;
-        if power_cut.lost_changes.is_none() {
-            // The sync that should trigger the power loss may never have happened, so cut the power immediately.
-            let immediate_loss = PowerLoss {
-                after_syncs: None,
-                ..power_cut.loss
-            };
-            self.windows[window_index].effects = self
-                .request_power_loss(&power_cut.nodes, immediate_loss)
-                .await?;
-        }
-        for node in power_cut.nodes {
-            if let Err(error) = self.request_for_node(restart_request, &node).await {
-                output::print_stderr(&format!(
-                    "{node} failed to restart after the power loss: {error}"
-                ));
-                self.cleanup_errors.push(error.to_string());
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns those of `nodes` that are still members of their group, and that no other active fault keeps down.
-    fn restartable(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
-        let injector = processes::injector(&self.data_dir)?;
-        let is_kept_down = |node: &NodeName| {
-            self.active.values().any(|(_, undo)| match undo {
-                Undo::Restart(nodes) | Undo::RestorePower(PowerCut { nodes, .. }) => {
-                    nodes.contains(node)
-                }
-                _ => false,
-            })
-        };
-        nodes.retain(|node| injector.nodes.contains_key(node) && !is_kept_down(node));
-        Ok(nodes)
-    }
-
-    /// Restarts a node whose disk was corrupted. If it fails to start, replaces it with a new node.
-    async fn restart_or_replace(&self, node: &NodeName) -> Result<(), Failure> {
-        let restarted = self
-            .request_for_node(|node| Request::Restart { node }, node)
-            .await;
-        let Err(error) = restarted else { return Ok(()) };
-        output::print_stderr(&format!(
-            "replacing {node}, which failed to restart: {error}"
-        ));
-        let injector = processes::injector(&self.data_dir)?;
-        self.request_with_retries(|node| Request::Remove { node }, node)
-            .await?;
-        let next = new_node_name(&injector, &node.region);
-        self.request_with_retries(|node| Request::Add { node }, &next)
-            .await
-    }
-
-    /// Requests a membership change. The change needs a leader, so it is retried for up to [`RETRY_TIMEOUT`].
-    async fn request_with_retries(
-        &self,
-        request: impl Fn(String) -> Request,
-        node: &NodeName,
-    ) -> Result<(), Failure> {
-        let deadline = Instant::now() + RETRY_TIMEOUT;
-        loop {
-            match self.request_for_node(&request, node).await {
-                Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
-                result => return result,
-            }
-        }
-    }
-
     /// Sends a request about one node to the supervisor. Kills and pauses are registered as the lab's own, so that they
     /// are not attributed to the program.
     async fn request_for_node(
         &self,
-        request: impl FnOnce(String) -> Request,
+        request: impl FnOnce(NodeName) -> Request,
         node: &NodeName,
     ) -> Result<(), Failure> {
-        let request = request(node.to_string());
+        let request = request(node.clone());
         match &request {
             Request::Kill { node, .. } => self
                 .program_faults
@@ -837,21 +438,6 @@ impl ScenarioInjector {
             .into_message()?;
         Ok(())
     }
-}
-
-/// Splits faults into batches with at most one fault per node, because a node holds only one fault for each fault
-/// number.
-fn batch_by_node(faults: Vec<(NodeName, Fault)>) -> Vec<Vec<(NodeName, Fault)>> {
-    let mut batches: Vec<Vec<(NodeName, Fault)>> = Vec::new();
-    for (node, fault) in faults {
-        let lacks_node =
-            |batch: &&mut Vec<(NodeName, Fault)>| batch.iter().all(|(other, _)| *other != node);
-        match batches.iter_mut().find(lacks_node) {
-            Some(batch) => batch.push((node, fault)),
-            None => batches.push(vec![(node, fault)]),
-        }
-    }
-    batches
 }
 
 /// Clears the faults with these numbers on all nodes, and returns their total effect count.

@@ -1,6 +1,8 @@
 //! Defines the kinds of faults: their names, the settings that they accept, and the execution modes (simulation or real
 //! processes) and topologies that support them.
 
+mod descriptors;
+
 use std::fmt;
 
 use super::{ExecutionMode, StoreFault, Topology};
@@ -187,203 +189,87 @@ pub enum FaultKind {
     Store(StoreFault),
 }
 
-/// A kind, its name, and the settings that it accepts in addition to `kind`, `at`, `when` and `region`.
-type Row = (FaultKind, &'static str, &'static [Setting]);
+/// The properties of a kind of fault. [`FaultPlan::effects`](super::FaultPlan::effects) says what it does.
+struct Descriptor {
+    name: &'static str,
+    settings: &'static [Setting],
+    component: Component,
+    /// The fewest nodes per Region.
+    nodes_min: u64,
+    adds_node: bool,
+    random: RandomUse,
+    modes: Modes,
+    why_no_effect: &'static str,
+}
 
-const TABLE: [Row; 54] = {
-    use Setting::{
-        AfterChange, AfterSyncs, Answer, BetweenRegions, By, Client, Clients, Days, Direction, For,
-        Latency, Node, Operations, Percent, Rate, Speed, Times, To, Unsynced,
-    };
-    [
-        (FaultKind::Crash, "crash", &[For, Node, Unsynced]),
-        (FaultKind::Blackout, "blackout", &[For, Unsynced]),
-        (FaultKind::Pause, "pause", &[For, Node]),
-        (
-            FaultKind::LostWrites,
-            "lost-writes",
-            &[For, Node, AfterSyncs],
-        ),
-        (
-            FaultKind::TornWrites,
-            "torn-writes",
-            &[For, Node, AfterSyncs],
-        ),
-        (FaultKind::SyncFails, "sync-fails", &[For, Node, AfterSyncs]),
-        (FaultKind::DiskFull, "disk-full", &[For, Node]),
-        (FaultKind::SlowDisk, "slow-disk", &[For, Node, Latency]),
-        (FaultKind::BitFlip, "bit-flip", &[For, Node]),
-        (FaultKind::Tear, "tear", &[For, Node]),
-        (FaultKind::OldDisk, "old-disk", &[For, Node]),
-        (FaultKind::LostDisk, "lost-disk", &[For, Node]),
-        (FaultKind::Isolate, "isolate", &[For, Node, Clients]),
-        (
-            FaultKind::OneWay,
-            "one-way",
-            &[For, Node, Clients, Direction],
-        ),
-        (FaultKind::Halves, "halves", &[For]),
-        (FaultKind::Minority, "minority", &[For, Node, Clients]),
-        (FaultKind::Bridge, "bridge", &[For, Node]),
-        (FaultKind::Ring, "ring", &[For]),
-        (FaultKind::CutPair, "cut-pair", &[For, Node, To, Direction]),
-        (FaultKind::CutClient, "cut-client", &[For, Node, Client]),
-        (FaultKind::Stall, "stall", &[For, Node]),
-        (FaultKind::Slow, "slow", &[For, Node, To, Latency]),
-        (
-            FaultKind::Lose,
-            "lose",
-            &[For, Node, To, Percent, BetweenRegions],
-        ),
-        (
-            FaultKind::Repeat,
-            "repeat",
-            &[For, Node, Percent, BetweenRegions],
-        ),
-        (
-            FaultKind::Reorder,
-            "reorder",
-            &[For, Node, Percent, BetweenRegions],
-        ),
-        (
-            FaultKind::Bandwidth,
-            "bandwidth",
-            &[For, Node, To, Rate, BetweenRegions],
-        ),
-        (FaultKind::Sever, "sever", &[For, To, Direction]),
-        (
-            FaultKind::CutCourier,
-            "cut-courier",
-            &[For, Node, To, Direction],
-        ),
-        (FaultKind::Delay, "delay", &[For]),
-        (FaultKind::Distant, "distant", &[For, To, Latency]),
-        (FaultKind::ClockOff, "clock-off", &[For, Node, By]),
-        (FaultKind::ClockJump, "clock-jump", &[For, Node, By]),
-        (FaultKind::MemberAdded, "member-added", &[]),
-        (FaultKind::MemberRemoved, "member-removed", &[Node]),
-        (FaultKind::SnapshotNow, "snapshot-now", &[Node]),
-        (FaultKind::PurgeNow, "purge-now", &[Node]),
-        (FaultKind::TimePasses, "time-passes", &[Days, By]),
-        (FaultKind::DomainKeyTurns, "domain-key-turns", &[]),
-        (
-            FaultKind::Answer,
-            "answer",
-            &[For, Answer, Operations, AfterChange, Percent, Times],
-        ),
-        (FaultKind::Outage, "outage", &[For]),
-        (FaultKind::ClockDrift, "clock-drift", &[For, Node, By]),
-        (FaultKind::ClockRate, "clock-rate", &[For, Node, Speed]),
-        (FaultKind::HalfOpen, "half-open", &[Node]),
-        (FaultKind::SecondStart, "second-start", &[Node]),
-        (FaultKind::Away, "away", &[For, Days]),
-        (FaultKind::CertificatesEnd, "certificates-end", &[For]),
-        (
-            FaultKind::Store(StoreFault::Slow),
-            "store-slow",
-            &[For, Latency],
-        ),
-        (
-            FaultKind::Store(StoreFault::Refuses),
-            "store-refuses",
-            &[For],
-        ),
-        (
-            FaultKind::Store(StoreFault::Garbage),
-            "store-garbage",
-            &[For],
-        ),
-        (
-            FaultKind::Store(StoreFault::WrongIntegrity),
-            "store-wrong-integrity",
-            &[For],
-        ),
-        (
-            FaultKind::Store(StoreFault::Forgets),
-            "store-forgets",
-            &[For],
-        ),
-        (
-            FaultKind::Store(StoreFault::Rotates),
-            "store-rotates",
-            &[For],
-        ),
-        (
-            FaultKind::Store(StoreFault::LocksOut),
-            "store-locks-out",
-            &[For],
-        ),
-        (FaultKind::Store(StoreFault::Dies), "store-dies", &[For]),
-    ]
-};
+/// The part of Keyrum that a fault affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Component {
+    /// A node's process.
+    Process,
+    /// A node's disk and files.
+    Disk,
+    /// The links between a Region's nodes.
+    Consensus,
+    /// A Region's Raft membership.
+    Members,
+    /// Snapshots and log compaction.
+    Snapshots,
+    /// The links between Regions.
+    Courier,
+    /// Clients' requests.
+    Api,
+    /// The clock of a node or a Region.
+    Clock,
+    /// A Region's root key.
+    DomainKey,
+    /// The mock XKS proxy and the mock HSM.
+    KeyStores,
+}
+
+impl Component {
+    /// Returns the name in summaries.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Process => "node",
+            Self::Disk => "store",
+            Self::Consensus => "consensus",
+            Self::Members => "members",
+            Self::Snapshots => "snapshots",
+            Self::Courier => "courier",
+            Self::Api => "API",
+            Self::Clock => "clock",
+            Self::DomainKey => "domain key",
+            Self::KeyStores => "key stores",
+        }
+    }
+}
+
+/// Whether a `[random]` table draws a kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RandomUse {
+    /// `"all"` includes the kind.
+    Always,
+    /// The table must name the kind. Either few clients notice it, or it makes a node forget what it acknowledged,
+    /// which Raft does not tolerate together with a second fault.
+    IfListed,
+    Never,
+}
+
+/// The execution modes that can inject a kind. A text says why the other mode cannot.
+#[derive(Clone, Copy)]
+enum Modes {
+    Both,
+    /// Real processes need `--power-loss`.
+    WithPowerLoss,
+    OnlySimulation(&'static str),
+    OnlyProcesses(&'static str),
+}
 
 impl FaultKind {
-    /// All kinds, in the order of the documentation.
-    pub const ALL: [Self; TABLE.len()] = {
-        // A constant cannot use iterators, so the kinds are copied in a loop.
-        let mut all = [Self::Crash; TABLE.len()];
-        let mut at = 0;
-        while at < TABLE.len() {
-            all[at] = TABLE[at].0;
-            at += 1;
-        }
-        all
-    };
-
-    fn row(self) -> &'static Row {
-        let row = TABLE.iter().find(|(kind, ..)| *kind == self);
-        row.expect("`TABLE` has a row for every kind")
-    }
-
     /// Returns the kind's name in scenario files. Statistics count faults under this name too.
     pub fn name(self) -> &'static str {
-        let (_, name, _) = *self.row();
-        name
-    }
-
-    /// Returns the settings that the kind accepts in addition to `kind`, `at`, `when` and `region`.
-    pub fn settings(self) -> &'static [Setting] {
-        let (_, _, settings) = *self.row();
-        settings
-    }
-
-    /// Returns the part of Keyrum that the kind affects.
-    pub fn component(self) -> &'static str {
-        match self {
-            Self::Crash | Self::Blackout | Self::Pause | Self::Stall => "node",
-            Self::LostWrites
-            | Self::TornWrites
-            | Self::SyncFails
-            | Self::DiskFull
-            | Self::SlowDisk => "store",
-            Self::BitFlip | Self::Tear | Self::OldDisk | Self::LostDisk | Self::SecondStart => {
-                "store"
-            }
-            Self::Isolate
-            | Self::OneWay
-            | Self::Halves
-            | Self::Minority
-            | Self::Bridge
-            | Self::Ring => "consensus",
-            Self::CutPair
-            | Self::Slow
-            | Self::Lose
-            | Self::Bandwidth
-            | Self::Repeat
-            | Self::Reorder => "consensus",
-            Self::HalfOpen | Self::CertificatesEnd => "consensus",
-            Self::MemberAdded | Self::MemberRemoved => "members",
-            Self::SnapshotNow | Self::PurgeNow => "snapshots",
-            Self::Sever | Self::CutCourier | Self::Delay | Self::Distant | Self::Away => "courier",
-            Self::CutClient | Self::Answer | Self::Outage => "API",
-            Self::ClockOff
-            | Self::ClockJump
-            | Self::ClockDrift
-            | Self::ClockRate
-            | Self::TimePasses => "clock",
-            Self::DomainKeyTurns => "domain key",
-            Self::Store(_) => "key stores",
-        }
+        self.descriptor().name
     }
 
     /// Returns the kind with this name.
@@ -391,85 +277,34 @@ impl FaultKind {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// Returns whether the `[random]` table may list the kind.
-    pub(super) fn can_be_random(self) -> bool {
-        !matches!(
-            self,
-            Self::Answer
-                | Self::Outage
-                | Self::ClockDrift
-                | Self::ClockRate
-                | Self::HalfOpen
-                | Self::SecondStart
-                | Self::Away
-                | Self::CertificatesEnd
-        )
+    /// Returns the settings that the kind accepts in addition to `kind`, `at`, `when` and `region`.
+    pub fn settings(self) -> &'static [Setting] {
+        self.descriptor().settings
+    }
+
+    /// Returns the part of Keyrum that the kind affects.
+    pub fn component(self) -> Component {
+        self.descriptor().component
+    }
+
+    pub(super) fn random_use(self) -> RandomUse {
+        self.descriptor().random
     }
 
     /// Returns the likely reason why an injected fault of this kind had no effect.
     pub fn why_no_effect(self) -> &'static str {
-        match self {
-            Self::Crash | Self::Blackout | Self::Pause => {
-                "another fault had already stopped its nodes"
-            }
-            Self::LostWrites | Self::TornWrites => {
-                "the node had no unsynced write to lose; add writes, or lower `after_syncs`"
-            }
-            Self::SyncFails | Self::DiskFull | Self::SlowDisk => {
-                "the node did not write to its disk meanwhile; add writes, or make the fault last longer"
-            }
-            Self::BitFlip => {
-                "the node never read the damaged bytes, or it was down, or another disk of its Region was already damaged; try another seed"
-            }
-            Self::Tear | Self::OldDisk | Self::LostDisk => {
-                "the lab damages only one disk of a Region at a time, and only that of a running node"
-            }
-            Self::MemberAdded | Self::MemberRemoved => {
-                "the membership change did not complete; a Region's last node cannot be removed"
-            }
-            Self::SnapshotNow | Self::PurgeNow | Self::SecondStart => "the node was not running",
-            Self::TimePasses | Self::DomainKeyTurns => {
-                "the Region had no leader that could commit the change"
-            }
-            Self::ClockOff | Self::ClockJump | Self::ClockDrift | Self::ClockRate => {
-                "the node did not read its clock meanwhile"
-            }
-            Self::Answer | Self::Outage => "no request matched it meanwhile",
-            Self::CutClient => "no client used the node meanwhile",
-            Self::Store(_) => "no request reached a custom key store meanwhile",
-            _ => {
-                "no message used the affected links meanwhile; make the fault last longer, or add traffic"
-            }
-        }
-    }
-
-    /// Returns whether a Raft group that keeps a quorum tolerates this kind in combination with any other fault. The
-    /// other kinds make a node forget what it acknowledged, which can violate safety together with a second fault. They
-    /// are therefore injected only if a scenario names them.
-    pub fn is_within_fault_model(self) -> bool {
-        !matches!(self, Self::OldDisk | Self::LostDisk | Self::Tear)
+        self.descriptor().why_no_effect
     }
 
     /// Returns the minimum number of nodes per Region that the kind requires.
     pub(super) fn nodes_required(self) -> u64 {
-        match self {
-            Self::Isolate | Self::OneWay | Self::Halves | Self::CutPair | Self::Slow => 2,
-            Self::Bridge
-            | Self::Minority
-            | Self::BitFlip
-            | Self::Tear
-            | Self::OldDisk
-            | Self::LostDisk => 3,
-            Self::Ring => 4,
-            Self::ClockDrift | Self::ClockRate | Self::HalfOpen | Self::CertificatesEnd => 2,
-            _ => 1,
-        }
+        self.descriptor().nodes_min
     }
 
     /// Returns whether the kind may add a node. This includes disk corruption, because the lab replaces the affected
     /// node.
     pub(crate) fn adds_node(self) -> bool {
-        matches!(self, Self::MemberAdded | Self::BitFlip) || !self.is_within_fault_model()
+        self.descriptor().adds_node
     }
 
     /// Returns whether a fault of this kind has a duration, as opposed to being instantaneous.
@@ -477,65 +312,21 @@ impl FaultKind {
         self.settings().contains(&Setting::For)
     }
 
+    /// Checks that the execution mode can inject this kind. The error says why not, and names a mode that can.
+    pub(super) fn check_mode(self, execution_mode: ExecutionMode) -> Result<(), &'static str> {
+        let is_simulation = execution_mode == ExecutionMode::Simulation;
+        let reason = match self.descriptor().modes {
+            Modes::Both => None,
+            Modes::WithPowerLoss => execution_mode.power_loss_unsupported_reason(),
+            Modes::OnlySimulation(reason) => (!is_simulation).then_some(reason),
+            Modes::OnlyProcesses(reason) => is_simulation.then_some(reason),
+        };
+        reason.map_or(Ok(()), Err)
+    }
+
     /// Checks that the execution mode and the topology support this kind. The error explains why they do not.
     pub fn check(self, execution_mode: ExecutionMode, topology: &Topology) -> Result<(), String> {
-        // An empty reason means that the execution mode supports the kind.
-        let unsupported_reason = match (execution_mode, self) {
-            (ExecutionMode::Simulation, Self::Pause) => {
-                "a simulated node cannot be paused; use `stall`, which holds back all of the \
-                 node's traffic, or use `keyrum lab run`, which pauses real processes"
-            }
-            (ExecutionMode::Simulation, Self::Tear) => {
-                "the simulator does not model this fault; use `keyrum lab run`, or `torn-writes` in a simulation"
-            }
-            (
-                ExecutionMode::Processes { .. },
-                Self::ClockOff | Self::ClockJump | Self::ClockDrift | Self::ClockRate,
-            ) => {
-                "real processes use the system clock, which the lab cannot change; use `keyrum \
-                 lab sim`"
-            }
-            (execution_mode, Self::LostWrites | Self::TornWrites) => execution_mode
-                .power_loss_unsupported_reason()
-                .unwrap_or_default(),
-            (ExecutionMode::Processes { .. }, Self::Repeat | Self::Reorder) => {
-                "TCP prevents duplicated and reordered messages between real processes; use \
-                 `keyrum lab sim`, which injects this fault above TCP"
-            }
-            (ExecutionMode::Processes { .. }, Self::SnapshotNow | Self::PurgeNow) => {
-                "the lab cannot make a real process take a snapshot at a chosen moment; lower \
-                 `snapshot_every` for more frequent snapshots, or use `keyrum lab sim`"
-            }
-            (ExecutionMode::Processes { .. }, Self::OldDisk | Self::LostDisk) => {
-                "the lab cannot replace the data directory of a real process; use `keyrum lab \
-                 sim`"
-            }
-            (ExecutionMode::Processes { .. }, Self::DomainKeyTurns) => {
-                "only a simulation rotates domain keys as a fault; use `keyrum lab sim`, or run \
-                 `keyrum domain-key rotate` manually"
-            }
-            (ExecutionMode::Processes { .. }, Self::HalfOpen) => {
-                "between real processes, TCP retransmits the data that a partition drops; use \
-                 `keyrum lab sim`, which injects this fault below TCP"
-            }
-            (ExecutionMode::Processes { .. }, Self::SecondStart) => {
-                "the lab cannot start a second node on the data directory of a real process; use \
-                 `keyrum lab sim`"
-            }
-            (ExecutionMode::Processes { .. }, Self::Away) => {
-                "only `keyrum lab sim` supports this fault; with real processes, combine the \
-                 faults `sever` and `time-passes` instead"
-            }
-            (ExecutionMode::Processes { .. }, Self::CertificatesEnd) => {
-                "the certificates of real processes are valid for days; use `keyrum lab sim`, \
-                 whose certificates can expire during a run"
-            }
-
-            _ => "",
-        };
-        if !unsupported_reason.is_empty() {
-            return Err(unsupported_reason.to_owned());
-        }
+        self.check_mode(execution_mode)?;
         let (regions, nodes) = (topology.regions().len(), topology.nodes());
         let affects_links = self.settings().contains(&Setting::BetweenRegions);
         if affects_links && regions == 1 && nodes == 1 {
@@ -550,11 +341,7 @@ impl FaultKind {
                 "this fault requires {needs_nodes} nodes per Region, but the topology has {nodes}"
             ));
         }
-        let is_between_regions = matches!(
-            self,
-            Self::Sever | Self::CutCourier | Self::Delay | Self::Distant | Self::Away
-        );
-        if is_between_regions && regions < 2 {
+        if self.component() == Component::Courier && regions < 2 {
             return Err(
                 "this fault requires two Regions, but the topology has only one".to_owned(),
             );

@@ -1,20 +1,18 @@
-//! Translates a scenario's fault into the faults of `keyrum fault`, for real and simulated nodes alike.
-//!
-//! One fault of a scenario, such as a partition, becomes several *parts*, each of which one node applies to its own
-//! connections or disk.
+//! Resolves the targets of a scenario's fault, and translates it into [`Effect`]s, for real and simulated nodes alike.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use keyrum_control::discovery::leader::OrLeader;
 use keyrum_control::faults::{self, FaultSpec, OutageMode};
+use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_endpoint::api_faults::{ApiFault, ApiFaultEffect, ApiFaultInjection};
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Direction, Fault, FaultScope, NodeOrRegion, PartitionShape};
+use keyrum_peers::faults::{Fault, FaultScope, NodeOrRegion, PartitionShape};
 use keyrum_types::{NodeId, Region};
 
-use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting};
+use super::effect::{ClockChange, DiskChange, Effect, Link, LinkChange, StopMode};
+use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting, Unsynced};
 use crate::experiment::FaultWindow;
-use crate::formatting::millis;
 use crate::node_choice::next_node;
 
 impl FaultPlan {
@@ -75,124 +73,159 @@ impl FaultPlan {
         }
     }
 
-    /// Returns each node's part of a network or disk fault whose nodes are resolved, and nothing for other kinds.
-    /// `nodes` are the members of all Regions. For `repeat` and `reorder`, each part is a loss fault that only
-    /// specifies the affected links and the share.
-    pub fn node_faults(&self, nodes: &[NodeName]) -> Result<Vec<(NodeName, Fault)>, String> {
-        let region = self.region();
-        // A partition shape puts the first nodes into its minority, and makes the middle node its bridge. Rotate the
-        // nodes so that the target node has that position.
-        let mut ordered_nodes: Vec<NodeName> = nodes
-            .iter()
-            .filter(|node| node.region == region)
-            .cloned()
-            .collect();
-        let target_index = ordered_nodes
-            .iter()
-            .position(|node| Some(node.id) == self.node_id())
-            .unwrap_or(0);
-        ordered_nodes.rotate_left(target_index);
-        let region_size = ordered_nodes.len();
-        if self.kind == FaultKind::Bridge {
-            ordered_nodes.rotate_right(region_size / 2);
-        }
-        let mut specs = match self.kind {
-            // A single node has no other nodes to be cut off from, and a single Region has no other Regions.
-            FaultKind::Stall if nodes.len() == 1 => Vec::new(),
-            FaultKind::Outage if nodes.len() == region_size => Vec::new(),
-            _ => self.fault_specs()?,
+    /// Returns what a fault does, once its nodes are resolved. `nodes` are the members of all Regions, and `seed`
+    /// selects the requests that an API fault affects.
+    pub fn effects(&self, nodes: &[NodeName], seed: u64) -> Result<Vec<Effect>, String> {
+        use FaultKind as Kind;
+        let (region, id) = (self.region(), self.node_id().unwrap_or_default());
+        let node = NodeName {
+            region: region.clone(),
+            id,
         };
-        // Also cut the clients off from the target node, or from the whole minority.
-        if self.clients == Some(true)
-            || matches!(self.kind, FaultKind::Stall | FaultKind::CutClient)
-        {
-            let count = if self.kind == FaultKind::Minority {
-                (region_size - 1) / 2
-            } else {
-                1
-            };
-            let cut_from_clients = ordered_nodes.iter().take(count);
-            specs.extend(cut_from_clients.map(|node| FaultSpec::Cut {
-                targets: vec![self.target_in_region(Some(node.id))],
-                direction: self.direction.unwrap_or_default(),
-                clients: true,
-                shape: None,
-            }));
-        }
-        // Split each command into the parts of the individual nodes.
-        ordered_nodes.extend(nodes.iter().filter(|node| node.region != region).cloned());
-        let parts = specs
-            .into_iter()
-            .map(|spec| faults::node_faults(spec, &ordered_nodes));
-        Ok(parts
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| error.to_string())?
-            .concat())
+        let members = members_of(nodes, &region);
+        let links = |change| self.link_effects(nodes, None, change);
+        let shaped = |shape| self.link_effects(nodes, Some(shape), LinkChange::Cut);
+        let with_partition = |effect| Ok([links(LinkChange::Cut)?, vec![effect]].concat());
+        let (percent, after_syncs) = (self.percent.unwrap_or(100), self.after_syncs.unwrap_or(0));
+        let (by_ms, offset_ms) = (self.latency_ms(), self.by.map_or(0, |by| by.0));
+        let effect = match self.kind {
+            Kind::Isolate | Kind::OneWay | Kind::CutPair | Kind::CutCourier | Kind::Sever => {
+                return links(LinkChange::Cut);
+            }
+            Kind::Halves => return shaped(PartitionShape::Halves),
+            Kind::Minority => return shaped(PartitionShape::Minority),
+            Kind::Bridge => return shaped(PartitionShape::Bridge),
+            Kind::Ring => return shaped(PartitionShape::Ring),
+            Kind::Delay => return links(LinkChange::Hold),
+            Kind::Slow | Kind::Distant => {
+                return links(LinkChange::Delay {
+                    by_ms,
+                    jitter_ms: 0,
+                });
+            }
+            Kind::Lose => return links(LinkChange::Lose(self.share())),
+            Kind::Repeat => return links(LinkChange::Duplicate(percent)),
+            Kind::Reorder => return links(LinkChange::Reorder(percent)),
+            Kind::Bandwidth => {
+                return links(LinkChange::Limit(
+                    self.rate.ok_or("this fault requires `rate`")?,
+                ));
+            }
+            Kind::CutClient => self.client_links(node, LinkChange::Cut),
+            Kind::Stall if nodes.len() == 1 => self.client_links(node, LinkChange::Hold),
+            Kind::Stall => {
+                let clients = self.client_links(node, LinkChange::Hold);
+                return Ok([links(LinkChange::Hold)?, vec![clients]].concat());
+            }
+            Kind::Outage => {
+                let api = self.api_effect(OutageMode::Unavailable.api_effect(), seed)?;
+                if members.len() < nodes.len() {
+                    return with_partition(api);
+                }
+                api
+            }
+            Kind::Away => return with_partition(Effect::AdvanceClocksAtEnd(self.advance_ms())),
+            Kind::Answer => self.answer_effect(seed)?,
+            Kind::HalfOpen => Effect::HalfOpen(node),
+            Kind::CertificatesEnd => Effect::ExpireCertificates(region),
+            Kind::Crash => Effect::Stop(vec![node], self.stop_mode()),
+            Kind::Blackout => Effect::Stop(members, self.stop_mode()),
+            Kind::Pause => Effect::Stop(vec![node], StopMode::Pause),
+            Kind::LostWrites | Kind::TornWrites => {
+                let how = StopMode::PowerLoss {
+                    is_torn: self.kind == Kind::TornWrites,
+                    after_syncs: Some(after_syncs),
+                };
+                Effect::Stop(vec![node], how)
+            }
+            Kind::SyncFails => Effect::Disk(node, DiskChange::SyncFails(after_syncs)),
+            Kind::DiskFull => Effect::Disk(node, DiskChange::Full(0)),
+            Kind::SlowDisk => Effect::Disk(node, DiskChange::Slow(by_ms)),
+            Kind::BitFlip => Effect::Corrupt(node, Corruption::Flip, None),
+            Kind::Tear => Effect::Corrupt(node, Corruption::Tear, None),
+            Kind::OldDisk => Effect::RestoreDisk(node),
+            Kind::LostDisk => Effect::EraseDisk(node),
+            Kind::ClockOff => Effect::Clock(node, ClockChange::Offset(offset_ms)),
+            Kind::ClockJump => Effect::Clock(node, ClockChange::Jump(offset_ms)),
+            Kind::ClockDrift => Effect::Clock(node, ClockChange::Drift(offset_ms)),
+            Kind::ClockRate => Effect::Clock(node, ClockChange::Rate(self.speed.unwrap_or(1.0))),
+            Kind::TimePasses if self.is_record_only => {
+                Effect::RecordClockAdvance(region, self.advance_ms())
+            }
+            Kind::TimePasses => Effect::AdvanceClock(region, self.advance_ms()),
+            Kind::MemberAdded => Effect::AddMember(region),
+            Kind::MemberRemoved => Effect::RemoveMember(node),
+            Kind::SnapshotNow => Effect::Snapshot(node),
+            Kind::PurgeNow => Effect::Purge(node),
+            Kind::SecondStart => Effect::SecondStart(node),
+            Kind::DomainKeyTurns => Effect::RotateDomainKey(region),
+            Kind::Store(fault) => {
+                Effect::KeyStore(fault.to_key_store_fault(Duration::from_millis(by_ms)), None)
+            }
+        };
+        Ok(vec![effect])
     }
 
-    /// Expresses the fault as the equivalent `keyrum fault` commands, apart from those that cut off clients.
-    fn fault_specs(&self) -> Result<Vec<FaultSpec>, String> {
-        let targets = self.targets();
-        let direction = self.direction.unwrap_or_default();
-        let partition = |targets, shape| FaultSpec::Cut {
-            targets,
-            direction,
+    /// Returns how a crash stops its nodes.
+    fn stop_mode(&self) -> StopMode {
+        let is_torn = match self.unsynced {
+            None | Some(Unsynced::Kept) => return StopMode::Kill,
+            Some(Unsynced::Lost) => false,
+            Some(Unsynced::Torn) => true,
+        };
+        StopMode::PowerLoss {
+            is_torn,
+            after_syncs: None,
+        }
+    }
+
+    /// Applies a change to the links that the fault's targets, or a shape around its node, select.
+    fn link_effects(
+        &self,
+        nodes: &[NodeName],
+        shape: Option<PartitionShape>,
+        change: LinkChange,
+    ) -> Result<Vec<Effect>, String> {
+        // A partition shape puts the first nodes into its minority, and makes the middle node its bridge. Rotate the
+        // nodes so that the target node has that position.
+        let region = self.region();
+        let mut ordered = members_of(nodes, &region);
+        let target = ordered
+            .iter()
+            .position(|node| Some(node.id) == self.node_id());
+        ordered.rotate_left(target.unwrap_or(0));
+        let region_size = ordered.len();
+        if shape == Some(PartitionShape::Bridge) {
+            ordered.rotate_right(region_size / 2);
+        }
+        ordered.extend(nodes.iter().filter(|node| node.region != region).cloned());
+        let selection = FaultSpec::Cut {
+            targets: shape.map_or_else(|| self.targets(), |_| vec![self.target_in_region(None)]),
+            direction: self.direction.unwrap_or_default(),
             clients: false,
             shape,
         };
-        let node = OrLeader::Named(NodeName {
-            region: self.region(),
-            id: self.node_id().unwrap_or_default(),
-        });
-        let shaped = |shape| vec![partition(vec![self.target_in_region(None)], Some(shape))];
-        Ok(match self.kind {
-            FaultKind::Isolate
-            | FaultKind::OneWay
-            | FaultKind::Stall
-            | FaultKind::CutPair
-            | FaultKind::CutCourier
-            | FaultKind::Sever
-            | FaultKind::Delay
-            | FaultKind::Away
-            | FaultKind::Outage => {
-                vec![partition(targets, None)]
-            }
-            FaultKind::Halves => shaped(PartitionShape::Halves),
-            FaultKind::Minority => shaped(PartitionShape::Minority),
-            FaultKind::Bridge => shaped(PartitionShape::Bridge),
-            FaultKind::Ring => shaped(PartitionShape::Ring),
-            FaultKind::Slow | FaultKind::Distant => vec![FaultSpec::Delay {
-                targets,
-                direction,
-                clients: false,
-                by_ms: self.latency_ms(),
-                jitter_ms: 0,
-            }],
-            FaultKind::Lose | FaultKind::Repeat | FaultKind::Reorder => vec![FaultSpec::Lose {
-                targets,
-                direction,
-                clients: false,
-                share: self.share(),
-            }],
-            FaultKind::Bandwidth => {
-                let bits_per_second = self.rate.ok_or("this fault requires `rate`")?;
-                vec![FaultSpec::Bandwidth {
-                    targets,
-                    direction,
-                    clients: false,
-                    bits_per_second,
-                }]
-            }
-            FaultKind::SyncFails => vec![FaultSpec::SyncFails {
-                node,
-                after: self.after_syncs.unwrap_or(0),
-            }],
-            FaultKind::DiskFull => vec![FaultSpec::DiskFull { node, after: 0 }],
-            FaultKind::SlowDisk => vec![FaultSpec::SlowDisk {
-                node,
-                by_ms: self.latency_ms(),
-            }],
-            _ => Vec::new(),
+        let mut effects = change_links(selection, &ordered, change)?;
+        // Also cut the clients off from the target node, or from the whole minority.
+        if self.clients == Some(true) {
+            ordered.truncate(shape.map_or(1, |_| (region_size - 1) / 2));
+            effects.extend(
+                ordered
+                    .into_iter()
+                    .map(|node| self.client_links(node, change)),
+            );
+        }
+        Ok(effects)
+    }
+
+    /// Applies a change to the links between a node and its clients.
+    fn client_links(&self, node: NodeName, change: LinkChange) -> Effect {
+        Effect::Link(Link {
+            node,
+            scope: FaultScope::Clients,
+            client: self.client,
+            direction: self.direction.unwrap_or_default(),
+            change,
         })
     }
 
@@ -220,23 +253,17 @@ impl FaultPlan {
         self.percent.unwrap_or(100) as f64 / 100.0
     }
 
-    /// Returns the API fault that the endpoint injects for an `answer` or `outage` fault, and `None` for other kinds.
-    /// `number` is its fault number, and `seed` determines which requests it affects.
-    pub fn api_fault(&self, number: u64, seed: u64) -> Result<Option<ApiFaultInjection>, String> {
-        let answer = match (self.kind, self.answer.as_deref()) {
-            (FaultKind::Outage, _) => OutageMode::Unavailable.api_effect(),
-            (_, None) => return Ok(None),
-            (_, Some("silence")) => ApiFaultEffect::Silence,
-            (_, Some(answer)) => {
-                match answer.strip_prefix("slow=").map(humantime::parse_duration) {
-                    Some(Ok(by)) => ApiFaultEffect::SlowMs(millis(by)),
-                    Some(Err(error)) => {
-                        return Err(format!("invalid duration in `answer` {answer:?}: {error}"));
-                    }
-                    None => ApiFaultEffect::Error(answer.to_owned()),
-                }
-            }
-        };
+    /// Returns the effect of an `answer` fault.
+    pub(super) fn answer_effect(&self, seed: u64) -> Result<Effect, String> {
+        let text = self.answer.as_deref().unwrap_or_default();
+        let answer = text
+            .parse()
+            .map_err(|error| format!("invalid `answer` {text:?}: {error}"))?;
+        self.api_effect(answer, seed)
+    }
+
+    /// Applies `answer` to the requests that the fault's settings select.
+    fn api_effect(&self, answer: ApiFaultEffect, seed: u64) -> Result<Effect, String> {
         let fault = ApiFault {
             after_change: self.after_change.unwrap_or(false),
             operations: self.operations.clone().unwrap_or_default(),
@@ -244,44 +271,54 @@ impl FaultPlan {
             seed,
             ..ApiFault::for_region(answer, Some(self.region()))
         };
-        fault.check().map_err(|error| error.to_string())?;
-        Ok(Some(ApiFaultInjection {
-            number,
-            fault,
-            times: self.times,
-            for_ms: None,
-        }))
+        checked_api_effect(fault, self.times)
     }
 }
 
-/// Returns the links between `nodes` that the parts of a fault block, for [`FaultWindow::cut_links`].
-pub fn cut_links(parts: &[(NodeName, Fault)], nodes: &[NodeName]) -> BTreeSet<(String, String)> {
-    let mut links = BTreeSet::new();
-    for (node, part) in parts {
-        let Fault::Cut { with, direction } = part else {
-            continue;
-        };
-        let others = nodes.iter().filter(|other| *other != node);
-        let (near, far): (Vec<_>, Vec<_>) = others.partition(|other| other.region == node.region);
-        let regions = far.iter().map(|other| other.region.to_string());
-        let ends: Vec<String> = match with {
-            FaultScope::Nodes => near
-                .iter()
-                .map(ToString::to_string)
-                .chain(regions)
-                .collect(),
-            FaultScope::OtherRegions => regions.collect(),
-            FaultScope::These(ends) => ends.iter().map(ToString::to_string).collect(),
-            FaultScope::Clients => Vec::new(),
-        };
-        for end in ends {
-            if *direction != Direction::In {
-                links.insert((node.to_string(), end.clone()));
-            }
-            if *direction != Direction::Out {
-                links.insert((end, node.to_string()));
-            }
+/// Returns those of `nodes` that belong to a Region.
+fn members_of(nodes: &[NodeName], region: &Region) -> Vec<NodeName> {
+    Vec::from_iter(nodes.iter().filter(|node| node.region == *region).cloned())
+}
+
+/// Validates an API fault that affects at most `times` requests.
+fn checked_api_effect(fault: ApiFault, times: Option<u64>) -> Result<Effect, String> {
+    fault.check().map_err(|error| error.to_string())?;
+    Ok(Effect::Api(ApiFaultInjection {
+        number: 1,
+        fault,
+        times,
+        for_ms: None,
+    }))
+}
+
+/// Applies a change to the links that a network fault of `keyrum fault` selects.
+fn change_links(
+    selection: FaultSpec,
+    nodes: &[NodeName],
+    change: LinkChange,
+) -> Result<Vec<Effect>, String> {
+    let parts = faults::node_faults(selection, nodes).map_err(|error| error.to_string())?;
+    let to_effect = |(node, part)| {
+        let (Fault::Cut { with, direction }
+        | Fault::Delay {
+            with, direction, ..
         }
-    }
-    links
+        | Fault::Lose {
+            with, direction, ..
+        }
+        | Fault::Bandwidth {
+            with, direction, ..
+        }) = part
+        else {
+            return Err("this is not a network fault".to_owned());
+        };
+        Ok(Effect::Link(Link {
+            node,
+            scope: with,
+            client: None,
+            direction,
+            change,
+        }))
+    };
+    parts.into_iter().map(to_effect).collect()
 }

@@ -3,12 +3,13 @@
 //!
 //! The same file format serves both execution modes: `keyrum lab sim` simulates a scenario, and `keyrum lab run` runs
 //! it on real processes. A scenario is validated for its [`ExecutionMode`] before anything starts, and an error names
-//! the line of the file. The `planner` module chooses the faults for a seed, and `injection` translates each into the
-//! faults of `keyrum fault`.
+//! the line of the file. The `planner` module chooses the faults for a seed, and `injection` translates each into its
+//! [`effect`]s.
 //!
 //! The doc comments of the file's fields are copied into `docs/reference/scenario.md`.
 //! `cluster-config/experiments/all-faults.toml` explains every setting with an example.
 
+pub mod effect;
 mod events;
 mod fault_kinds;
 mod fault_plan;
@@ -41,11 +42,11 @@ use crate::formatting::list;
 use crate::script::Script;
 use crate::workload::WorkloadKind;
 pub use crate::workload::cluster_map::REGIONS;
-pub use injection::cut_links;
 
 pub use crate::node_choice::NodeChoice;
 pub use events::Event;
-pub use fault_kinds::{FaultKind, Setting};
+use fault_kinds::RandomUse;
+pub use fault_kinds::{Component, FaultKind, Setting};
 use fault_plan::some_time;
 pub use fault_plan::{FaultPlan, Offset, Origin, Unsynced};
 pub use key_store_faults::StoreFault;
@@ -564,9 +565,10 @@ impl Scenario {
         self.check_region(fault.to.as_deref())?;
         let regions = self.topology.regions();
         let target_region = fault.region.as_deref().unwrap_or(&regions[0]);
-        // Build the API fault only to validate it, so its fault number and seed do not matter.
-        let (fault_number, seed) = (0, 0);
-        fault.api_fault(fault_number, seed)?;
+        if fault.kind == FaultKind::Answer {
+            // The API fault is built only to validate it, so its seed does not matter.
+            fault.answer_effect(0)?;
+        }
         // A fault that waits for an event and names no Region takes the event's Region, so it may differ from `to`.
         let follows_event = fault.when.is_some() && fault.region.is_none() && regions.len() > 1;
         if fault.to.as_deref() == Some(target_region) && !follows_event {
@@ -614,12 +616,8 @@ impl Random {
     pub fn kinds(&self, execution_mode: ExecutionMode, topology: &Topology) -> Vec<FaultKind> {
         match self.kinds.get_ref() {
             RandomKinds::All(AllKinds::All) => {
-                // Key store faults must be listed explicitly, because most clients use no custom key stores.
                 let is_included = |kind: &FaultKind| {
-                    let must_be_listed =
-                        !kind.can_be_random() || matches!(kind, FaultKind::Store(_));
-                    !must_be_listed
-                        && kind.is_within_fault_model()
+                    kind.random_use() == RandomUse::Always
                         && kind.check(execution_mode, topology).is_ok()
                 };
                 FaultKind::ALL.into_iter().filter(is_included).collect()
@@ -703,7 +701,7 @@ impl Random {
                 return Err((offset, message.to_owned()));
             }
             for kind in kinds {
-                if !kind.can_be_random() {
+                if kind.random_use() == RandomUse::Never {
                     let message = format!(
                         "fault {kind}: this fault cannot be injected at random; schedule it in a \
                          [[fault]] table"

@@ -37,6 +37,7 @@ const CONSECUTIVE_LOSSES_MAX: u32 = 6;
 /// The faults that apply to incoming data. Each is a pair of the fault's number and its probability in percent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InboundFaults {
+    /// This probability is in millionths.
     pub(crate) lose: Option<(usize, u64)>,
     pub(crate) duplicate: Option<(usize, u64)>,
     pub(crate) reorder: Option<(usize, u64)>,
@@ -86,9 +87,9 @@ impl Inbound {
         rng: &mut SeededRng,
     ) -> Vec<usize> {
         let mut effects = Vec::new();
-        if let Some((fault, percent)) = faults.lose {
+        if let Some((fault, per_million)) = faults.lose {
             let mut lost = 0;
-            while lost < CONSECUTIVE_LOSSES_MAX && rng.percent(percent) {
+            while lost < CONSECUTIVE_LOSSES_MAX && rng.per_million(per_million) {
                 lost += 1;
             }
             if lost > 0 {
@@ -300,7 +301,7 @@ mod tests {
     async fn a_lost_segment_is_retransmitted() {
         let (mut inbound, now) = (Inbound::default(), Instant::now());
         let lose = InboundFaults {
-            lose: Some((LOSS_FAULT, 100)),
+            lose: Some((LOSS_FAULT, 1_000_000)),
             ..InboundFaults::default()
         };
         let mut rng = SeededRng::new(1, "test");

@@ -36,6 +36,8 @@ pub(crate) struct Route {
     pub(crate) is_held: bool,
     /// A fixed latency that replaces the random one.
     pub(crate) latency_ms: Option<u64>,
+    /// The greatest random addition to the latency.
+    pub(crate) jitter_ms: u64,
 }
 
 /// The network of a run. Clones are the same network.
@@ -106,7 +108,10 @@ impl Network {
                 .find(|_| !self.rng.percent(EXTRA_MILLISECOND_PERCENT))
                 .unwrap_or(LATENCY_MS_MAX)
         };
-        let latency_ms = route.latency_ms.unwrap_or_else(random_latency);
+        let mut latency_ms = route.latency_ms.unwrap_or_else(random_latency);
+        if route.jitter_ms > 0 {
+            latency_ms += self.rng.between(0, route.jitter_ms);
+        }
         self.schedule(latency_ms, (direction, segment));
     }
 

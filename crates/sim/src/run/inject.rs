@@ -15,38 +15,56 @@
 //! - Applying an active network fault to a node that joins the cluster after the fault began.
 //! - Adding a Region during a run.
 
+mod links;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use keyrum_consensus::Role;
+use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::{Direction, FaultKind, FaultPlan, Origin, Unsynced, cut_links};
+use keyrum_lab::scenario::effect::{ClockChange, DiskChange, Effect, StopMode, cut_links};
+use keyrum_lab::scenario::{Direction, FaultKind, FaultPlan};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Fault, FaultScope};
 use keyrum_store::{CrashMode, SimDisk, Store, StoreConfig, StoreError};
 
 use super::membership::ChangeKind;
 use super::{FaultAction, RUN, Run};
-use crate::cluster::NodeLocation;
-use crate::network::link_faults::LinkFault;
+use crate::cluster::{NodeLocation, index_of, location_of};
+use crate::network::link_faults::{FaultedLink, LinkFault};
 use crate::node::{AdminAction, Machine};
 use crate::plant::PlantedBug;
 use crate::{CLIENT_HOSTS, client_host, cluster};
 
+const ONLY_REAL: &str = "the simulator does not support this fault; use `keyrum lab run`";
+
+/// How a fault brings a node down.
+#[derive(Clone, Copy)]
+enum Crash {
+    /// The process dies, and the machine stays on.
+    Process,
+    /// The process dies of a disk error, and each unsynced write has a random fate.
+    DiskError,
+    /// Power fails between two syncs.
+    Power { is_torn: bool },
+    /// Power fails during a sync.
+    PowerAtSync { is_torn: bool },
+}
+
 /// A fault that has been injected, with its target nodes resolved.
 pub(crate) struct InjectedFault {
     pub(crate) fault: FaultPlan,
-    /// The target node, or any node of the fault's Region if the fault has no target.
-    pub(crate) node: NodeLocation,
+    /// The index of the fault's Region.
+    pub(crate) region: usize,
     pub(crate) since_ms: u64,
     pub(crate) is_active: bool,
-    /// The fault split into one *part* for each affected node, in the form in which a real node would store it.
-    pub(crate) parts: Vec<(NodeName, Fault)>,
+    pub(crate) effects: Vec<Effect>,
+    /// What happens if the fault brings a node down.
+    crash: Crash,
     /// The ID of the corresponding API fault, if this fault injects API errors.
     api_fault_id: Option<u64>,
     /// The copy that an `old-disk` fault restores.
@@ -123,7 +141,7 @@ impl Run {
         fault: &FaultPlan,
     ) -> Result<(), String> {
         let from_us = self.recording.recorder.now_us();
-        let mut injected = self.resolve_fault(fault).inspect_err(|reason| {
+        let injected = self.resolve_fault(fault).inspect_err(|reason| {
             self.trace.line(
                 "fault",
                 format_args!("#{fault_number} is skipped: {reason}"),
@@ -131,7 +149,7 @@ impl Run {
             self.recording
                 .record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
-        let (fault, node) = (injected.fault.clone(), injected.node);
+        let (fault, region) = (injected.fault.clone(), injected.region);
         self.trace
             .line("fault", format_args!("#{fault_number} {fault}"));
         let nodes: Vec<_> = self
@@ -141,7 +159,7 @@ impl Run {
             .map(cluster::node_name)
             .collect();
         let window = FaultWindow {
-            cut_links: cut_links(&injected.parts, &nodes),
+            cut_links: cut_links(&injected.effects, &nodes),
             ..fault.window(from_us)
         };
         self.recording.record_fault_start(fault_number, window);
@@ -162,16 +180,17 @@ impl Run {
                 .insert((until_ms, fault_number, FaultAction::Clear));
         }
 
-        self.inject_link_faults(fault_number, &injected);
-        injected.api_fault_id = self.inject_api_fault(&fault)?;
-        injected.disk_copy =
-            (fault.kind == FaultKind::OldDisk).then(|| self.machine(node).disk.borrow().copy());
         self.injected.insert(fault_number, injected);
-        self.inject_machine_fault(fault_number, &fault, node);
+        self.apply_effects(fault_number)?;
+        // The statistics count the operations that a partition between Regions delays.
+        if fault.kind == FaultKind::Sever {
+            let other_region = fault.to.as_deref().and_then(cluster::region_index);
+            self.record_interrupted_operations(fault_number, region, other_region);
+        }
         Ok(())
     }
 
-    /// Resolves targets such as "leader" to nodes, and splits the fault into its parts. The fault has no effect yet.
+    /// Resolves targets such as "leader" to nodes, and translates the fault. It changes nothing yet.
     fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
         let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
         let members: Vec<_> = self
@@ -191,11 +210,9 @@ impl Run {
             .collect();
         let fault = fault.resolve_nodes(&members, Some(leader))?;
         Ok(InjectedFault {
-            parts: fault.node_faults(&nodes)?,
-            node: NodeLocation {
-                region,
-                node: fault.node_id().unwrap_or(leader),
-            },
+            effects: fault.effects(&nodes, self.seed)?,
+            region,
+            crash: Crash::Process,
             fault,
             since_ms: self.time.ms(),
             is_active: true,
@@ -204,200 +221,156 @@ impl Run {
         })
     }
 
-    /// Injects a fault's effects on network links.
-    fn inject_link_faults(&mut self, fault_number: usize, injected: &InjectedFault) {
-        let links: Vec<_> = injected
-            .parts
-            .iter()
-            .flat_map(|(node, part)| self.link_faults_for(&injected.fault, node, part))
-            .collect();
-        if !links.is_empty() {
-            // A hold also catches the segments that are already in flight, which count as its effects.
-            let held = links.iter().filter(|(.., fault)| *fault == LinkFault::Hold);
-            self.effects.add(
-                fault_number,
-                held.map(|(a, b, _)| self.network.tcp.in_flight(a, b)).sum(),
-            );
-            self.link_faults.inject(fault_number, links, &self.network);
-        }
+    fn injected_mut(&mut self, number: usize) -> &mut InjectedFault {
+        self.injected
+            .get_mut(&number)
+            .expect("a fault is stored before its effects are applied")
     }
 
-    /// Injects a fault's effects on API responses, if it has any, and returns the ID of the API fault.
-    fn inject_api_fault(&self, fault: &FaultPlan) -> Result<Option<u64>, String> {
-        // The endpoint assigns a higher ID if this one is in use.
-        let lowest_id = 1;
-        let api_fault_id = fault
-            .api_fault(lowest_id, self.seed)?
-            .map(|api_fault| self.cluster_map.api_faults.inject(api_fault));
-        api_fault_id.transpose().map_err(|error| error.to_string())
-    }
-
-    /// Injects a fault's effects on nodes, disks and key stores.
-    fn inject_machine_fault(&mut self, fault_number: usize, fault: &FaultPlan, node: NodeLocation) {
-        let (region, cause, now_ms) = (node.region, Some(fault_number), self.time.ms());
-        match fault.kind {
-            FaultKind::Crash => self.crash(node, fault_number),
-            FaultKind::Blackout => {
-                for node in self.roster.nodes_in(region) {
-                    self.crash(node, fault_number);
+    /// Executes the effects of the fault with this number.
+    fn apply_effects(&mut self, number: usize) -> Result<(), String> {
+        let (cause, mut links) = (Some(number), Vec::new());
+        for effect in self.injected[&number].effects.clone() {
+            match effect {
+                Effect::Link(link) => links.push(link),
+                Effect::HalfOpen(node) => {
+                    let (node, now_ms) = (location_of(&node), self.time.ms());
+                    for other in self.roster.peers_of(node) {
+                        self.network
+                            .make_half_open(number, &node.host(), &other.host(), now_ms);
+                    }
                 }
+                Effect::Stop(nodes, how) => {
+                    for node in &nodes {
+                        self.stop(location_of(node), number, how)?;
+                    }
+                }
+                Effect::Disk(node, change) => {
+                    self.change_disk(location_of(&node), number, change)?
+                }
+                Effect::Corrupt(node, Corruption::Flip, None) => {
+                    self.crash(location_of(&node), number);
+                    self.flip_bit(location_of(&node), number);
+                }
+                Effect::Corrupt(_, Corruption::Tear, _) | Effect::Corrupt(_, _, Some(_)) => {
+                    return Err(ONLY_REAL.to_owned());
+                }
+                Effect::RestoreDisk(node) => {
+                    let copy = self.machine(location_of(&node)).disk.borrow().copy();
+                    self.injected_mut(number).disk_copy = Some(copy);
+                }
+                Effect::EraseDisk(node) => {
+                    self.swap_disk(location_of(&node), number, SimDisk::new(), "no data")
+                }
+                Effect::Api(fault) => {
+                    let id = self
+                        .cluster_map
+                        .api_faults
+                        .inject(fault)
+                        .map_err(|error| error.to_string())?;
+                    self.injected_mut(number).api_fault_id = Some(id);
+                }
+                Effect::KeyStore(fault, only) => {
+                    if let Some(key_stores) = &self.key_stores {
+                        key_stores.inject(number, &fault, only);
+                    }
+                }
+                Effect::AdvanceClock(region, by_ms) => self.send_to_leader(
+                    index_of(&region),
+                    cause,
+                    AdminAction::AdvanceClock { by_ms },
+                ),
+                Effect::RecordClockAdvance(..) => self.effects.add(number, 1),
+                Effect::AddMember(region) => {
+                    self.request_membership_change(index_of(&region), cause, ChangeKind::Added)
+                }
+                Effect::RemoveMember(node) => {
+                    let node = location_of(&node);
+                    self.request_membership_change(node.region, cause, ChangeKind::Removed(node));
+                }
+                Effect::Snapshot(node) => {
+                    self.send_to_node(location_of(&node), cause, AdminAction::Snapshot)
+                }
+                Effect::Purge(node) => {
+                    self.send_to_node(location_of(&node), cause, AdminAction::ForgetPast)
+                }
+                Effect::SecondStart(node) => self.start_second_process(location_of(&node), number),
+                Effect::RotateDomainKey(region) => {
+                    self.send_to_leader(index_of(&region), cause, AdminAction::TurnDomainKey)
+                }
+                // `skew_clocks` applies these at each step.
+                Effect::Clock(..) | Effect::AdvanceClocksAtEnd(_) => {}
+                // The certificates were issued to expire now.
+                Effect::ExpireCertificates(_) => {}
             }
-            FaultKind::SyncFails
-            | FaultKind::LostWrites
-            | FaultKind::TornWrites
-            | FaultKind::DiskFull => self.fail_disk(node, fault_number, fault),
-            FaultKind::BitFlip => {
-                self.crash(node, fault_number);
-                self.flip_bit(node, fault_number);
+        }
+        self.change_links(number, self.injected[&number].fault.origin, &links);
+        Ok(())
+    }
+
+    /// Stops a node, at once or during a later sync.
+    fn stop(&mut self, node: NodeLocation, number: usize, how: StopMode) -> Result<(), String> {
+        self.injected_mut(number).crash = match how {
+            StopMode::Pause => return Err(ONLY_REAL.to_owned()),
+            StopMode::Kill => Crash::Process,
+            StopMode::PowerLoss {
+                is_torn,
+                after_syncs: None,
+            } => Crash::Power { is_torn },
+            StopMode::PowerLoss {
+                is_torn,
+                after_syncs: Some(after),
+            } => {
+                let crash = Crash::PowerAtSync { is_torn };
+                self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after));
+                return Ok(());
             }
-            FaultKind::LostDisk => {
-                let expected_error = "no data";
-                self.swap_disk(node, fault_number, SimDisk::new(), expected_error);
+        };
+        self.effects
+            .add(number, u64::from(!self.down.contains_key(&node)));
+        self.crash(node, number);
+        Ok(())
+    }
+
+    fn change_disk(
+        &mut self,
+        node: NodeLocation,
+        number: usize,
+        change: DiskChange,
+    ) -> Result<(), String> {
+        let crash = Crash::DiskError;
+        match change {
+            DiskChange::SyncFails(after) => {
+                self.fail_disk(node, number, crash, |disk| disk.fail_sync_after(after))
             }
-            FaultKind::SlowDisk => self
+            DiskChange::Full(0) => self.fail_disk(node, number, crash, |disk| disk.set_full(true)),
+            DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(ONLY_REAL.to_owned()),
+            DiskChange::Slow(ms) => self
                 .machine(node)
                 .disk_latency
                 .ms
-                .store(fault.latency_ms(), Ordering::Relaxed),
-            FaultKind::SecondStart => self.start_second_process(node, fault_number),
-            FaultKind::HalfOpen => {
-                for other in self.roster.peers_of(node) {
-                    self.network
-                        .make_half_open(fault_number, &node.host(), &other.host(), now_ms);
-                }
-            }
-            // A partition between Regions.
-            FaultKind::Sever => self.record_interrupted_operations(
-                fault_number,
-                region,
-                fault.to.as_deref().and_then(cluster::region_index),
-            ),
-            FaultKind::MemberAdded => {
-                self.request_membership_change(region, cause, ChangeKind::Added)
-            }
-            FaultKind::MemberRemoved => {
-                self.request_membership_change(region, cause, ChangeKind::Removed(node))
-            }
-            FaultKind::SnapshotNow => self.send_to_node(node, cause, AdminAction::Snapshot),
-            FaultKind::PurgeNow => self.send_to_node(node, cause, AdminAction::ForgetPast),
-            FaultKind::TimePasses if fault.is_record_only => self.effects.add(fault_number, 1),
-            FaultKind::TimePasses => {
-                let by_ms = fault.advance_ms();
-                self.send_to_leader(region, cause, AdminAction::AdvanceClock { by_ms });
-            }
-            FaultKind::DomainKeyTurns => {
-                self.send_to_leader(region, cause, AdminAction::TurnDomainKey)
-            }
-            FaultKind::Store(kind) => {
-                if let Some(key_stores) = &self.key_stores {
-                    let latency = Duration::from_millis(fault.latency_ms());
-                    key_stores.inject(fault_number, &kind.to_key_store_fault(latency));
-                }
-            }
-            // The other kinds consist only of link faults, API faults, or the clock changes that `skew_clocks` applies
-            // at each step.
-            _ => {}
+                .store(ms, Ordering::Relaxed),
         }
+        Ok(())
     }
 
-    /// Returns the link faults that implement `part`, the share of a network fault that applies to `node`. Each item is
-    /// that node's host, another host, and the fault between them.
-    fn link_faults_for(
-        &self,
-        fault: &FaultPlan,
-        node: &NodeName,
-        part: &Fault,
-    ) -> Vec<(String, String, LinkFault)> {
-        let percent = fault.percent.unwrap_or(100);
-        let (scope, link_faults) = match part {
-            Fault::Cut {
-                with: scope,
-                direction,
-            } => {
-                let link_faults = match direction {
-                    _ if matches!(fault.kind, FaultKind::Stall | FaultKind::Delay) => {
-                        vec![LinkFault::Hold]
-                    }
-                    // As on real nodes, TCP delivers the traffic once the partition ends. Random partitions and one-way
-                    // ones lose it, so that connections must time out.
-                    Direction::Both if fault.origin != Origin::Random => vec![LinkFault::Hold],
-                    Direction::Both => vec![LinkFault::DropForward, LinkFault::DropBackward],
-                    Direction::Out => vec![LinkFault::DropForward],
-                    Direction::In => vec![LinkFault::DropBackward],
-                };
-                (scope, link_faults)
-            }
-            Fault::Delay {
-                with: scope, by_ms, ..
-            } => (scope, vec![LinkFault::Slow(*by_ms)]),
-            Fault::Lose { with: scope, .. } => match fault.kind {
-                FaultKind::Repeat => (scope, vec![LinkFault::Duplicate(percent)]),
-                FaultKind::Reorder => (scope, vec![LinkFault::Reorder(percent)]),
-                _ => (scope, vec![LinkFault::Lose(percent)]),
-            },
-            Fault::Bandwidth {
-                with: scope,
-                bits_per_second,
-                ..
-            } => (scope, vec![LinkFault::Limit(*bits_per_second)]),
-            _ => return Vec::new(),
-        };
-        let host = NodeLocation {
-            region: cluster::region_index(node.region.as_str()).unwrap_or_default(),
-            node: node.id,
-        }
-        .host();
-        let others = self.hosts_in_scope(fault, node, scope).into_iter();
-        others
-            .flat_map(|other| {
-                link_faults
-                    .iter()
-                    .map(|effect| (host.clone(), other.clone(), *effect))
-                    .collect::<Vec<_>>()
-            })
-            .collect()
-    }
-
-    /// Returns the hosts at the other end of the links of `node` that `scope` selects: other nodes, or clients.
-    fn hosts_in_scope(
-        &self,
-        fault: &FaultPlan,
-        node: &NodeName,
-        scope: &FaultScope,
-    ) -> Vec<String> {
-        let is_affected = |other: NodeName| match scope {
-            FaultScope::Nodes => other != *node,
-            FaultScope::OtherRegions => other.region != node.region,
-            FaultScope::These(parties) => parties.iter().any(|party| {
-                party.region == other.region && party.node.is_none_or(|id| id == other.id)
-            }),
-            FaultScope::Clients => false,
-        };
-        let nodes = self
-            .roster
-            .all()
-            .into_iter()
-            .filter(|other| is_affected(cluster::node_name(*other)))
-            .map(NodeLocation::host);
-        let clients = (0..CLIENT_HOSTS).filter(|host| {
-            *scope == FaultScope::Clients && fault.client.is_none_or(|only| only == host + 1)
-        });
-        nodes.chain(clients.map(client_host)).collect()
-    }
-
-    /// Fills a node's disk, or makes it fail after some syncs.
-    fn fail_disk(&mut self, node: NodeLocation, fault_number: usize, fault: &FaultPlan) {
+    /// Makes a running node's disk fail. `crash` follows once the node has noticed.
+    fn fail_disk(
+        &mut self,
+        node: NodeLocation,
+        number: usize,
+        crash: Crash,
+        fail: impl FnOnce(&SimDisk),
+    ) {
         if !self.machine(node).is_running() {
             return;
         }
-        self.failing_disks.insert(node, fault_number);
+        self.injected_mut(number).crash = crash;
+        self.failing_disks.insert(node, number);
         let disk = self.machine(node).disk.borrow();
         // Reset the count of failed operations, so that it covers only this fault.
         disk.take_failures();
-        match fault.kind {
-            FaultKind::DiskFull => disk.set_full(true),
-            _ => disk.fail_sync_after(fault.after_syncs.unwrap_or(0)),
-        }
+        fail(&disk);
     }
 
     /// Opens the store of a running node, as a second process on its data directory would.
@@ -429,56 +402,84 @@ impl Run {
             return;
         };
         injected.is_active = false;
-        let (kind, node) = (injected.fault.kind, injected.node);
-        let api_fault_id = injected.api_fault_id;
-        let disk_copy = injected.disk_copy.take();
+        let effects = injected.effects.clone();
         self.trace
             .line("fault", format_args!("#{fault_number} is over"));
         self.recovery
             .clear_fault(self.time.ms() * 1_000, &self.members_by_region());
         self.count_delayed_operations(fault_number);
         self.recording.record_fault_end(fault_number);
-        // Undo the fault, and count the effects that become known only now.
-        self.link_faults.clear(fault_number, &self.network);
-        let cleared = api_fault_id
-            .into_iter()
-            .flat_map(|api_fault_id| self.cluster_map.api_faults.clear(Some(api_fault_id)));
-        let mut effects: u64 = cleared.map(|fault| fault.answered).sum();
-        let is_member = self.roster.nodes_in(node.region).contains(&node);
-        match (kind, &self.key_stores, &self.certificates, disk_copy) {
-            (FaultKind::Store(_), Some(key_stores), ..) => {
-                effects += key_stores.clear(fault_number)
-            }
-            (FaultKind::CertificatesEnd, _, Some(certificates), _) => {
-                effects += certificates.renew(&self.roster.nodes_in(node.region))
-            }
-            (FaultKind::OldDisk, .., Some(disk_copy)) if is_member => {
-                let expected_error = "is older than the node";
-                self.swap_disk(node, fault_number, disk_copy, expected_error);
-            }
-            (FaultKind::SlowDisk, ..) if is_member => {
-                let slowness = self.machine(node).disk_latency;
-                slowness.ms.store(0, Ordering::Relaxed);
-                effects += slowness.waits.swap(0, Ordering::Relaxed);
-            }
-            (FaultKind::ClockOff | FaultKind::ClockJump | FaultKind::ClockDrift, ..) => {
-                // The next step restores the offsets of other faults.
-                let peer = (kind == FaultKind::ClockDrift).then(|| self.roster.next_after(node));
-                let is_affected =
-                    |location: NodeLocation| location == node || Some(location) == peer;
-                for machine in self
-                    .machines
-                    .iter()
-                    .filter(|machine| is_affected(machine.location))
-                {
-                    machine.clock.set_offset_ms(0);
-                    effects += machine.clock.take_skewed_reads();
-                }
-            }
-            _ => {}
+        for effect in &effects {
+            let count = self.undo(fault_number, effect);
+            self.effects.add(fault_number, count);
         }
-        self.effects.add(fault_number, effects);
         self.restart_nodes_of_fault(fault_number);
+    }
+
+    /// Ends one effect of a fault. Returns how often it acted, if that becomes known only now, and otherwise 0.
+    fn undo(&mut self, number: usize, effect: &Effect) -> u64 {
+        let members = self.roster.all();
+        let member = |node| Some(location_of(node)).filter(|node| members.contains(node));
+        match effect {
+            Effect::Link(_) => {
+                self.link_faults.clear(number, &self.network);
+                0
+            }
+            Effect::Api(_) => self.injected[&number].api_fault_id.map_or(0, |id| {
+                let cleared = self.cluster_map.api_faults.clear(Some(id));
+                cleared.iter().map(|fault| fault.answered).sum()
+            }),
+            Effect::KeyStore(..) => self
+                .key_stores
+                .as_ref()
+                .map_or(0, |stores| stores.clear(number)),
+            Effect::ExpireCertificates(region) => {
+                let nodes = self.roster.nodes_in(index_of(region));
+                self.certificates
+                    .as_ref()
+                    .map_or(0, |all| all.renew(&nodes))
+            }
+            Effect::RestoreDisk(node) => {
+                if let Some((node, copy)) =
+                    member(node).zip(self.injected_mut(number).disk_copy.take())
+                {
+                    self.swap_disk(node, number, copy, "is older than the node");
+                }
+                0
+            }
+            Effect::Disk(node, DiskChange::Slow(_)) => member(node).map_or(0, |node| {
+                let latency = self.machine(node).disk_latency;
+                latency.ms.store(0, Ordering::Relaxed);
+                latency.waits.swap(0, Ordering::Relaxed)
+            }),
+            Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => {
+                self.correct_clock(location_of(node))
+            }
+            Effect::Clock(node, ClockChange::Drift(_)) => {
+                let node = location_of(node);
+                self.correct_clock(node) + self.correct_clock(self.roster.next_after(node))
+            }
+            // The node's restart ends these.
+            Effect::Stop(..)
+            | Effect::Corrupt(..)
+            | Effect::EraseDisk(_)
+            | Effect::Disk(
+                _,
+                DiskChange::SyncFails(_) | DiskChange::Full(_) | DiskChange::ReadFails(_),
+            ) => 0,
+            // These leave nothing to undo.
+            Effect::Clock(_, ClockChange::Rate(_))
+            | Effect::HalfOpen(_)
+            | Effect::AdvanceClock(..)
+            | Effect::RecordClockAdvance(..)
+            | Effect::AdvanceClocksAtEnd(_)
+            | Effect::AddMember(_)
+            | Effect::RemoveMember(_)
+            | Effect::Snapshot(_)
+            | Effect::Purge(_)
+            | Effect::SecondStart(_)
+            | Effect::RotateDomainKey(_) => 0,
+        }
     }
 
     /// Restarts the nodes that a fault brought down, or whose disk it made fail.
@@ -511,23 +512,18 @@ impl Run {
         }
         let disk_fault = self.failing_disks.remove(&node);
         let host = node.host();
-        let fault = &self.injected[&fault_number].fault;
+        let crash = self.injected[&fault_number].crash;
         // Decide what happens to the writes that have not been synced.
-        let crash_mode = match (fault.kind, fault.unsynced) {
-            (FaultKind::LostWrites, _) | (_, Some(Unsynced::Lost)) => CrashMode::DropUnsynced,
-            (FaultKind::TornWrites, _) => CrashMode::Torn(self.rng.number()),
-            (FaultKind::SyncFails | FaultKind::DiskFull, _) | (_, Some(Unsynced::Torn)) => {
+        let crash_mode = match crash {
+            Crash::Process => CrashMode::KeepAll,
+            Crash::Power { is_torn: false } | Crash::PowerAtSync { is_torn: false } => {
+                CrashMode::DropUnsynced
+            }
+            Crash::PowerAtSync { is_torn: true } => CrashMode::Torn(self.rng.number()),
+            Crash::Power { is_torn: true } | Crash::DiskError => {
                 CrashMode::Seeded(self.rng.number())
             }
-            _ => CrashMode::KeepAll,
         };
-        // Only the process ends, unless the fault is about losing power.
-        let loses_power = matches!(fault.kind, FaultKind::LostWrites | FaultKind::TornWrites)
-            || matches!(fault.unsynced, Some(Unsynced::Lost | Unsynced::Torn));
-        self.effects.add(
-            fault_number,
-            u64::from(matches!(fault.kind, FaultKind::Crash | FaultKind::Blackout)),
-        );
         self.down.insert(node, fault_number);
         self.metrics.crashes += 1;
         self.trace.line(
@@ -548,11 +544,11 @@ impl Run {
         self.metrics.writes_torn += damage.torn;
         // If the disk was failing, count the effects of that disk fault.
         if let Some(disk_fault) = disk_fault.filter(|_| failures > 0) {
-            let effects = match self.injected[&disk_fault].fault.kind {
-                FaultKind::LostWrites | FaultKind::TornWrites if disk_fault != fault_number => 0,
-                FaultKind::LostWrites => damage.lost,
-                FaultKind::TornWrites => damage.torn,
-                _ => failures,
+            let effects = match self.injected[&disk_fault].crash {
+                Crash::PowerAtSync { .. } if disk_fault != fault_number => 0,
+                Crash::PowerAtSync { is_torn: false } => damage.lost,
+                Crash::PowerAtSync { is_torn: true } => damage.torn,
+                Crash::Process | Crash::DiskError | Crash::Power { .. } => failures,
             };
             self.effects.add(disk_fault, effects);
         }
@@ -561,7 +557,7 @@ impl Run {
         {
             machine.replace_disk(SimDisk::new());
         }
-        if !loses_power {
+        if matches!(crash, Crash::Process | Crash::DiskError) {
             // The machine stays on, so it closes the node's connections and refuses new ones.
             machine.is_killed.set(true);
             return self.hosts.restart(&host);
@@ -581,7 +577,12 @@ impl Run {
             .chain((0..CLIENT_HOSTS).map(client_host));
         let silence = hosts
             .filter(|other| other != host)
-            .map(|other| (host.to_owned(), other, LinkFault::DropForward));
+            .map(|other| FaultedLink {
+                near: host.to_owned(),
+                far: other,
+                direction: Direction::Out,
+                fault: LinkFault::Drop,
+            });
         self.link_faults
             .inject(usize::MAX, silence.collect(), &self.network);
         self.hosts.kill(host);

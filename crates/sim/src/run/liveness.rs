@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::FaultKind;
+use keyrum_lab::scenario::effect::{ClockChange, Effect};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
 use keyrum_lab::state_checks::served::NodeProgress;
@@ -30,7 +30,11 @@ impl Run {
             let mut logs = self.log_statuses(region, &statuses);
             // A node whose timeouts run fast may keep deposing its leader, and a slow one may purge its log late.
             let has_drift = self.active_faults().any(|(_, injected)| {
-                injected.fault.kind == FaultKind::ClockRate && injected.node.region == region
+                injected.region == region
+                    && injected
+                        .effects
+                        .iter()
+                        .any(|effect| matches!(effect, Effect::Clock(_, ClockChange::Rate(_))))
             });
             if has_drift {
                 logs.clear();
@@ -104,10 +108,10 @@ impl Run {
         }
         let mut latency_ms = 0;
         for fault in self.link_faults.between(&one.host(), &other.host()) {
-            let LinkFault::Slow(ms) = fault else {
+            let LinkFault::Slow { by_ms, jitter_ms } = fault else {
                 return None;
             };
-            latency_ms = latency_ms.max(ms);
+            latency_ms = latency_ms.max(by_ms + jitter_ms);
         }
         let delay_ms = 2 * latency_ms + self.disk_latency_ms(one).max(self.disk_latency_ms(other));
         let topology = self.scenario.as_ref().map(|scenario| &scenario.topology);

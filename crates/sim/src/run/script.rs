@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use keyrum_control::clock::{ClockMove, advance_in_steps};
 use keyrum_control::propagation::settle_nodes;
+use keyrum_lab::scenario::effect::node_faults;
 use keyrum_lab::scenario::{Event, FaultKind, FaultPlan, Origin};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::script::{ControlReply, ControlRequest, ControlRequests};
@@ -169,13 +170,12 @@ impl Run {
             .filter(|node| self.machine(**node).is_running())
             .map(|node| cluster::node_name(*node))
             .collect();
-        let node_faults = self.active_faults().flat_map(|(number, injected)| {
-            injected
-                .parts
-                .iter()
-                .map(move |(node, part)| (node.clone(), number as u64, part.clone()))
+        let faults = self.active_faults().flat_map(|(number, injected)| {
+            node_faults(&injected.effects)
+                .into_iter()
+                .map(move |(node, part)| (node, number as u64, part))
         });
-        let faults = node_faults.collect();
+        let faults = faults.collect();
         let is_healthy = self.active_faults().next().is_none();
         drop(self.operator.start(&mut self.hosts, async move {
             let settled = settle_nodes(&admins, running, faults)

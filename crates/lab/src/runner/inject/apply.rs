@@ -1,0 +1,277 @@
+//! Executes a fault's effects on real processes.
+
+use std::collections::BTreeSet;
+
+use keyrum_control::Failure;
+use keyrum_control::faults::FaultInjector;
+use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
+use keyrum_endpoint::api_faults::ApiFaultInjection;
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::Fault;
+use keyrum_server::admin::bodies::AdvanceClockRequest;
+use keyrum_types::Region;
+
+use super::{
+    PowerCut, ScenarioInjector, StopKind, Undo, clear_node_faults, new_node_name, processes,
+};
+use crate::runner::packets::{self, NodeAddresses};
+use crate::scenario::effect::{Effect, StopMode};
+
+const ONLY_SIMULATED: &str = "real processes do not support this fault; use `keyrum lab sim`";
+
+impl ScenarioInjector {
+    /// Executes a fault's effects, and returns the action that ends them. Returns `None` for an instantaneous fault,
+    /// such as a membership change.
+    pub(super) async fn apply(
+        &mut self,
+        plan_index: usize,
+        injector: &FaultInjector,
+        effects: Vec<Effect>,
+    ) -> Result<Option<Undo>, Failure> {
+        let (mut parts, mut api_faults, mut undos) = (Vec::new(), Vec::new(), Vec::new());
+        for effect in effects {
+            match effect {
+                Effect::Link(link) => {
+                    parts.push((link.node.clone(), link.node_fault().ok_or(ONLY_SIMULATED)?))
+                }
+                Effect::Disk(node, change) => parts.push((node, change.node_fault())),
+                Effect::Api(fault) => api_faults.push(fault),
+                Effect::Stop(nodes, how) => undos.push(self.stop(nodes, how).await?),
+                Effect::Corrupt(node, corruption, file) => {
+                    self.corrupt(&node, corruption, file).await?;
+                    undos.push(Undo::Replace(node));
+                }
+                Effect::KeyStore(fault, only) => {
+                    let number = injector.allocate_number(&[]).await?;
+                    self.program_faults.register_lab_fault(number);
+                    injector.stores.inject(number, &fault, only, None)?;
+                    undos.push(Undo::ClearKeyStore(number));
+                }
+                Effect::AddMember(region) => {
+                    let node = new_node_name(injector, &region);
+                    self.request_for_node(|node| Request::Add { node }, &node)
+                        .await?;
+                }
+                Effect::RemoveMember(node) => {
+                    self.request_for_node(|node| Request::Remove { node }, &node)
+                        .await?
+                }
+                Effect::AdvanceClock(region, by_ms) => {
+                    let leader = self.record_clock_advance(region, by_ms)?;
+                    let request = AdvanceClockRequest {
+                        by_ms,
+                        is_step: false,
+                    };
+                    injector.nodes[&leader].advance_clock(request).await?;
+                }
+                Effect::RecordClockAdvance(region, by_ms) => {
+                    self.record_clock_advance(region, by_ms)?;
+                }
+                Effect::HalfOpen(_)
+                | Effect::ExpireCertificates(_)
+                | Effect::RestoreDisk(_)
+                | Effect::EraseDisk(_)
+                | Effect::Clock(..)
+                | Effect::AdvanceClocksAtEnd(_)
+                | Effect::Snapshot(_)
+                | Effect::Purge(_)
+                | Effect::SecondStart(_)
+                | Effect::RotateDomainKey(_) => return Err(ONLY_SIMULATED.into()),
+            }
+        }
+        if !parts.is_empty() || !api_faults.is_empty() {
+            undos.push(
+                self.inject_parts(plan_index, injector, parts, api_faults.pop())
+                    .await?,
+            );
+        }
+        assert!(
+            undos.len() <= 1 && api_faults.is_empty(),
+            "one action must end all effects of a fault"
+        );
+        Ok(undos.pop())
+    }
+
+    /// Stops nodes, and returns the action that lets them run again.
+    async fn stop(&mut self, nodes: Vec<NodeName>, how: StopMode) -> Result<Undo, Failure> {
+        Ok(match how {
+            StopMode::Kill => {
+                self.kill_all_or_none(&nodes).await?;
+                Undo::Restart(nodes)
+            }
+            StopMode::Pause => {
+                for node in &nodes {
+                    self.request_for_node(|node| Request::Pause { node, for_ms: None }, node)
+                        .await?;
+                }
+                Undo::Resume(nodes)
+            }
+            StopMode::PowerLoss {
+                is_torn,
+                after_syncs,
+            } => {
+                let torn_by = is_torn.then(|| self.rng.between(1, u64::from(u32::MAX)) as u32);
+                let loss = PowerLoss {
+                    torn_by,
+                    after_syncs,
+                };
+                let lost_changes = self.request_power_loss(&nodes, loss).await?;
+                Undo::RestorePower(PowerCut {
+                    nodes,
+                    loss,
+                    lost_changes,
+                })
+            }
+        })
+    }
+
+    /// Kills `nodes`. If one of them cannot be killed, restarts those that were.
+    async fn kill_all_or_none(&self, nodes: &[NodeName]) -> Result<(), Failure> {
+        for (nth, node) in nodes.iter().enumerate() {
+            let kill = |node| Request::Kill { node, for_ms: None };
+            if let Err(failure) = self.request_for_node(kill, node).await {
+                for killed in &nodes[..nth] {
+                    self.request_for_node(|node| Request::Restart { node }, killed)
+                        .await?;
+                }
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills a node, and corrupts a file, by default its journal. Restarts the node if the corruption fails.
+    async fn corrupt(
+        &self,
+        node: &NodeName,
+        corruption: Corruption,
+        file: Option<String>,
+    ) -> Result<(), Failure> {
+        self.request_for_node(|node| Request::Kill { node, for_ms: None }, node)
+            .await?;
+        let corrupt = |node| Request::Damage {
+            node,
+            corruption,
+            file: file.unwrap_or_else(|| "journal".to_owned()),
+        };
+        if let Err(failure) = self.request_for_node(corrupt, node).await {
+            self.request_for_node(|node| Request::Restart { node }, node)
+                .await?;
+            return Err(failure);
+        }
+        Ok(())
+    }
+
+    /// Registers a clock advance as the lab's own, and returns the Region's leader.
+    fn record_clock_advance(&self, region: Region, by_ms: u64) -> Result<NodeName, Failure> {
+        let leader = self.observations.leader(region.as_str());
+        let id = leader.ok_or("the Region has no leader")?;
+        self.program_faults
+            .register_lab_clock_advance(region.as_str(), by_ms);
+        Ok(NodeName { region, id })
+    }
+
+    /// Injects a fault that consists of parts on the nodes, a part on the endpoint, or both.
+    async fn inject_parts(
+        &self,
+        plan_index: usize,
+        injector: &FaultInjector,
+        faults: Vec<(NodeName, Fault)>,
+        api_fault: Option<ApiFaultInjection>,
+    ) -> Result<Undo, Failure> {
+        let stopping = faults.iter().filter(|(_, fault)| fault.stops_node());
+        let nodes_to_restart = stopping.map(|(node, _)| node.clone()).collect();
+        let targets = faults.iter().map(|(node, _)| node.clone()).collect();
+        let (drops_packets, fault_numbers) = self
+            .inject_node_faults(plan_index, faults, injector)
+            .await?;
+        let mut api_fault_number = None;
+        if let Some(mut api_fault) = api_fault {
+            api_fault.number = injector.allocate_number(&[]).await?;
+            let number = self.api_faults.inject(api_fault)?;
+            self.program_faults.register_lab_fault(number);
+            api_fault_number = Some(number);
+        }
+        Ok(Undo::ClearParts {
+            node_fault_numbers: fault_numbers,
+            targets,
+            drops_packets,
+            nodes_to_restart,
+            api_fault_number,
+        })
+    }
+
+    /// Injects either all of these node faults or none. Returns whether packets are dropped for any of them, and the
+    /// fault numbers of the parts that the nodes implement themselves.
+    async fn inject_node_faults(
+        &self,
+        plan_index: usize,
+        faults: Vec<(NodeName, Fault)>,
+        injector: &FaultInjector,
+    ) -> Result<(bool, Vec<u64>), Failure> {
+        let (packet_faults, emulated_faults): (Vec<_>, Vec<_>) = faults
+            .into_iter()
+            .partition(|(_, fault)| self.packets.is_some() && packets::supports(fault));
+        let mut node_fault_numbers = Vec::new();
+        for batch in batch_by_node(emulated_faults) {
+            let injection = async {
+                let number = injector.allocate_number(&batch).await?;
+                self.program_faults.register_lab_fault(number);
+                injector.inject_parts(number, &batch, None).await?;
+                Ok::<_, Failure>(number)
+            };
+            match injection.await {
+                Ok(number) => node_fault_numbers.push(number),
+                Err(error) => {
+                    clear_node_faults(injector, &node_fault_numbers).await;
+                    return Err(error);
+                }
+            }
+        }
+        let Some(packets) = self.packets.as_ref().filter(|_| !packet_faults.is_empty()) else {
+            return Ok((false, node_fault_numbers));
+        };
+        let nodes = NodeAddresses::find(&self.data_dir)?;
+        if let Err(failure) = packets.inject(plan_index, &packet_faults, &nodes).await {
+            clear_node_faults(injector, &node_fault_numbers).await;
+            return Err(failure);
+        }
+        Ok((true, node_fault_numbers))
+    }
+
+    /// Requests a power loss from the supervisor. Returns the number of changes that the nodes lost, or `None` if they
+    /// have not lost power yet.
+    pub(super) async fn request_power_loss(
+        &self,
+        nodes: &[NodeName],
+        loss: PowerLoss,
+    ) -> Result<Option<u64>, Failure> {
+        let nodes: BTreeSet<NodeName> = nodes.iter().cloned().collect();
+        for node in &nodes {
+            self.program_faults
+                .register_lab_stop(node, StopKind::Killed);
+        }
+        match processes::request(&self.data_dir, Request::CutPower { nodes, loss }).await? {
+            Reply::PowerLost {
+                undone: lost_changes,
+            } => Ok(Some(lost_changes)),
+            Reply::Failed(cause) => Err(cause.into()),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Splits faults into batches with at most one fault per node, because a node holds only one fault for each fault
+/// number.
+fn batch_by_node(faults: Vec<(NodeName, Fault)>) -> Vec<Vec<(NodeName, Fault)>> {
+    let mut batches: Vec<Vec<(NodeName, Fault)>> = Vec::new();
+    for (node, fault) in faults {
+        let lacks_node =
+            |batch: &&mut Vec<(NodeName, Fault)>| batch.iter().all(|(other, _)| *other != node);
+        match batches.iter_mut().find(lacks_node) {
+            Some(batch) => batch.push((node, fault)),
+            None => batches.push(vec![(node, fault)]),
+        }
+    }
+    batches
+}

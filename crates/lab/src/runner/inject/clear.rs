@@ -1,0 +1,162 @@
+//! Ends a fault on real processes: clears its parts, restarts its nodes, and counts its effects.
+
+use keyrum_control::Failure;
+use keyrum_control::faults::StoreFault;
+use keyrum_control::supervisor::protocol::{PowerLoss, Request};
+use keyrum_node::output;
+use keyrum_peers::NodeName;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    PowerCut, RETRY_INTERVAL, RETRY_TIMEOUT, ScenarioInjector, Undo, clear_node_faults,
+    new_node_name, processes,
+};
+
+impl ScenarioInjector {
+    /// Clears an active fault, restarts the nodes that it stopped, and records its end and its effect count.
+    pub(super) async fn end(&mut self, plan_index: usize) -> Result<(), Failure> {
+        let Some((window_index, undo)) = self.active.remove(&plan_index) else {
+            return Ok(());
+        };
+        let all_fault_numbers = undo.fault_numbers();
+        match undo {
+            Undo::ClearParts {
+                node_fault_numbers,
+                drops_packets,
+                nodes_to_restart,
+                api_fault_number,
+                ..
+            } => {
+                // Clear the parts on the endpoint, in nftables and on the nodes, and add up their effect counts.
+                let cleared = api_fault_number
+                    .into_iter()
+                    .flat_map(|number| self.api_faults.clear(Some(number)));
+                let mut effects_total = cleared.map(|fault| fault.answered).sum();
+                if let Some(packets) = self.packets.as_ref().filter(|_| drops_packets) {
+                    effects_total += packets.clear(plan_index).await?;
+                }
+                if !node_fault_numbers.is_empty() {
+                    effects_total += clear_node_faults(
+                        &processes::injector(&self.data_dir)?,
+                        &node_fault_numbers,
+                    )
+                    .await;
+                }
+                let stopped = !nodes_to_restart.is_empty();
+                // A node that stopped because of the fault cannot report its effect count, so count at least one
+                // effect.
+                self.windows[window_index].effects = Some(if stopped {
+                    1.max(effects_total)
+                } else {
+                    effects_total
+                });
+                self.restart(nodes_to_restart).await?;
+            }
+            Undo::Restart(nodes) => self.restart(nodes).await?,
+            Undo::RestorePower(power_cut) => self.restore_power(window_index, power_cut).await?,
+            Undo::Resume(nodes) => {
+                for node in self.restartable(nodes)? {
+                    self.request_for_node(|node| Request::Resume { node }, &node)
+                        .await?;
+                }
+            }
+            Undo::Replace(node) => self.restart_or_replace(&node).await?,
+            Undo::ClearKeyStore(fault_number) => {
+                let cleared = processes::injector(&self.data_dir)?
+                    .stores
+                    .clear(Some(fault_number))?;
+                let calls = cleared.iter().map(StoreFault::calls).sum();
+                self.windows[window_index].effects = Some(calls);
+            }
+        }
+        self.program_faults
+            .unregister_lab_faults(&all_fault_numbers);
+        self.windows[window_index].until_us = Some(self.recorder.now_us());
+        Ok(())
+    }
+
+    /// Restarts those of `nodes` that are [restartable](Self::restartable).
+    async fn restart(&self, nodes: Vec<NodeName>) -> Result<(), Failure> {
+        for node in self.restartable(nodes)? {
+            self.request_for_node(|node| Request::Restart { node }, &node)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the nodes that lost power. A node that fails to start is recorded as a cleanup error.
+    async fn restore_power(
+        &mut self,
+        window_index: usize,
+        mut power_cut: PowerCut,
+    ) -> Result<(), Failure> {
+        let restart_request = |node| Request::Restart { node };
+        power_cut.nodes = self.restartable(power_cut.nodes)?;
+        if power_cut.lost_changes.is_none() {
+            // The sync that should trigger the power loss may never have happened, so cut the power immediately.
+            let immediate_loss = PowerLoss {
+                after_syncs: None,
+                ..power_cut.loss
+            };
+            self.windows[window_index].effects = self
+                .request_power_loss(&power_cut.nodes, immediate_loss)
+                .await?;
+        }
+        for node in power_cut.nodes {
+            if let Err(error) = self.request_for_node(restart_request, &node).await {
+                output::print_stderr(&format!(
+                    "{node} failed to restart after the power loss: {error}"
+                ));
+                self.cleanup_errors.push(error.to_string());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns those of `nodes` that are still members of their group, and that no other active fault keeps down.
+    fn restartable(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
+        let injector = processes::injector(&self.data_dir)?;
+        let is_kept_down = |node: &NodeName| {
+            self.active.values().any(|(_, undo)| match undo {
+                Undo::Restart(nodes) | Undo::RestorePower(PowerCut { nodes, .. }) => {
+                    nodes.contains(node)
+                }
+                _ => false,
+            })
+        };
+        nodes.retain(|node| injector.nodes.contains_key(node) && !is_kept_down(node));
+        Ok(nodes)
+    }
+
+    /// Restarts a node whose disk was corrupted. If it fails to start, replaces it with a new node.
+    async fn restart_or_replace(&self, node: &NodeName) -> Result<(), Failure> {
+        let restarted = self
+            .request_for_node(|node| Request::Restart { node }, node)
+            .await;
+        let Err(error) = restarted else { return Ok(()) };
+        output::print_stderr(&format!(
+            "replacing {node}, which failed to restart: {error}"
+        ));
+        let injector = processes::injector(&self.data_dir)?;
+        self.request_with_retries(|node| Request::Remove { node }, node)
+            .await?;
+        let next = new_node_name(&injector, &node.region);
+        self.request_with_retries(|node| Request::Add { node }, &next)
+            .await
+    }
+
+    /// Requests a membership change. The change needs a leader, so it is retried for up to [`RETRY_TIMEOUT`].
+    async fn request_with_retries(
+        &self,
+        request: impl Fn(NodeName) -> Request,
+        node: &NodeName,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        loop {
+            match self.request_for_node(&request, node).await {
+                Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+                result => return result,
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The effects of a fault: what a backend must do to links, processes, disks and clocks.
+//!
+//! [`FaultPlan::effects`](super::FaultPlan::effects) is the only code that interprets a fault. For example, an outage
+//! becomes one [`Effect::Link`] for each node of the Region, and an [`Effect::Api`]. The simulator and the runner of real
+//! processes match on effects without a wildcard, so neither can overlook a new one.
+
+use std::collections::BTreeSet;
+
+use keyrum_control::faults::MockStore;
+use keyrum_control::supervisor::protocol::Corruption;
+use keyrum_endpoint::api_faults::ApiFaultInjection;
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Direction, Fault, FaultScope, Rate};
+use keyrum_types::Region;
+use keyrum_xks::KeyStoreFault;
+
+/// One change that a fault makes to the cluster.
+#[derive(Debug, Clone)]
+pub enum Effect {
+    /// Changes some of a node's links.
+    Link(Link),
+    /// Makes a node's existing connections to its peers drop their data.
+    HalfOpen(NodeName),
+    /// Lets the certificates of a Region's nodes expire, and renews them at the end.
+    ExpireCertificates(Region),
+    /// Stops nodes until the fault ends.
+    Stop(Vec<NodeName>, StopMode),
+    /// Makes the disk of a running node fail or slow down.
+    Disk(NodeName, DiskChange),
+    /// Kills a node and corrupts this file, or else one that the backend chooses.
+    Corrupt(NodeName, Corruption, Option<String>),
+    /// Copies a node's disk, and restores the copy at the end.
+    RestoreDisk(NodeName),
+    /// Kills a node and erases its disk.
+    EraseDisk(NodeName),
+    /// Replaces or delays responses. The backend chooses the fault's number.
+    Api(ApiFaultInjection),
+    /// Breaks one mock key store, or both.
+    KeyStore(KeyStoreFault, Option<MockStore>),
+    /// Makes a node's clock wrong.
+    Clock(NodeName, ClockChange),
+    /// Advances a Region's clock by this many milliseconds.
+    AdvanceClock(Region, u64),
+    /// Only records that a script advances a Region's clock by this many milliseconds.
+    RecordClockAdvance(Region, u64),
+    /// Advances every Region's clock by this many milliseconds, shortly before the fault ends.
+    AdvanceClocksAtEnd(u64),
+    /// Adds a node to a Region.
+    AddMember(Region),
+    /// Removes a node for good.
+    RemoveMember(NodeName),
+    /// Makes a node write a snapshot.
+    Snapshot(NodeName),
+    /// Makes a node write a snapshot, and purge its log.
+    Purge(NodeName),
+    /// Starts a second process on a node's data directory.
+    SecondStart(NodeName),
+    /// Rotates a Region's domain key, or destroys an old version.
+    RotateDomainKey(Region),
+}
+
+/// A change to some of one node's links.
+#[derive(Debug, Clone)]
+pub struct Link {
+    /// The near end of the links.
+    pub node: NodeName,
+    /// The far ends.
+    pub scope: FaultScope,
+    /// The only simulated client host in the scope, counted from 1.
+    pub client: Option<usize>,
+    /// The affected traffic, as seen from `node`.
+    pub direction: Direction,
+    /// What happens to that traffic.
+    pub change: LinkChange,
+}
+
+/// What happens to the traffic on a link.
+#[derive(Debug, Clone, Copy)]
+pub enum LinkChange {
+    /// Nothing arrives. The backend may drop the traffic or hold it.
+    Cut,
+    /// Everything arrives when the fault ends.
+    Hold,
+    /// Everything arrives late.
+    Delay {
+        /// The least latency.
+        by_ms: u64,
+        /// The greatest random addition.
+        jitter_ms: u64,
+    },
+    /// This fraction of the segments is lost and retransmitted.
+    Lose(f64),
+    /// This percentage of the messages arrives twice.
+    Duplicate(u64),
+    /// This percentage of the messages arrives out of order.
+    Reorder(u64),
+    /// The bandwidth is limited.
+    Limit(Rate),
+}
+
+/// How a node is stopped.
+#[derive(Debug, Clone, Copy)]
+pub enum StopMode {
+    /// The process dies, and its unsynced writes survive.
+    Kill,
+    /// The process freezes.
+    Pause,
+    /// The machine loses power.
+    PowerLoss {
+        /// Whether unsynced writes are partly written, instead of lost.
+        is_torn: bool,
+        /// If set, power fails during the sync that follows this many successful ones. Otherwise it fails at once.
+        after_syncs: Option<u64>,
+    },
+}
+
+/// How a disk misbehaves.
+#[derive(Debug, Clone, Copy)]
+pub enum DiskChange {
+    /// Syncs fail after this many more.
+    SyncFails(u64),
+    /// The disk is full after this many more writes.
+    Full(u64),
+    /// Reads fail after this many more.
+    ReadFails(u64),
+    /// Operations take this many milliseconds longer.
+    Slow(u64),
+}
+
+/// How a node's clock is wrong. Offsets are in milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub enum ClockChange {
+    /// The wall clock has this offset.
+    Offset(i64),
+    /// The wall clock jumps between this offset and its opposite.
+    Jump(i64),
+    /// The wall clock drifts to this offset, and that of the next node to its opposite.
+    Drift(i64),
+    /// The monotonic clock runs at this multiple of the true rate.
+    Rate(f64),
+}
+
+impl Link {
+    /// Returns the fault with which a real node makes this change, or `None` if TCP prevents it.
+    pub fn node_fault(&self) -> Option<Fault> {
+        let (with, direction) = (self.scope.clone(), self.direction);
+        Some(match self.change {
+            LinkChange::Cut | LinkChange::Hold => Fault::Cut { with, direction },
+            LinkChange::Delay { by_ms, jitter_ms } => Fault::Delay {
+                with,
+                direction,
+                by_ms,
+                jitter_ms,
+            },
+            LinkChange::Lose(share) => Fault::Lose {
+                with,
+                direction,
+                share,
+            },
+            LinkChange::Limit(bits_per_second) => Fault::Bandwidth {
+                with,
+                direction,
+                bits_per_second,
+            },
+            LinkChange::Duplicate(_) | LinkChange::Reorder(_) => return None,
+        })
+    }
+}
+
+impl DiskChange {
+    /// Returns the fault with which a real node makes this change.
+    pub fn node_fault(self) -> Fault {
+        match self {
+            Self::SyncFails(after) => Fault::SyncFails { after },
+            Self::Full(after) => Fault::DiskFull { after },
+            Self::ReadFails(after) => Fault::ReadFails { after },
+            Self::Slow(by_ms) => Fault::SlowDisk { by_ms },
+        }
+    }
+}
+
+/// Returns the effects that can keep a write from reaching other nodes, as real nodes would list them.
+pub fn node_faults(effects: &[Effect]) -> Vec<(NodeName, Fault)> {
+    let mut faults = Vec::new();
+    for effect in effects {
+        if let Effect::Link(link) = effect {
+            faults.extend(link.node_fault().map(|fault| (link.node.clone(), fault)));
+        }
+    }
+    faults
+}
+
+/// Returns the links between `nodes` that these effects block, as senders and receivers.
+pub fn cut_links(effects: &[Effect], nodes: &[NodeName]) -> BTreeSet<(String, String)> {
+    let mut links = BTreeSet::new();
+    for (node, part) in &node_faults(effects) {
+        let Fault::Cut { with, direction } = part else {
+            continue;
+        };
+        let others = nodes.iter().filter(|other| *other != node);
+        let (near, far): (Vec<_>, Vec<_>) = others.partition(|other| other.region == node.region);
+        let regions = far.iter().map(|other| other.region.to_string());
+        let ends: Vec<String> = match with {
+            FaultScope::Nodes => near
+                .iter()
+                .map(ToString::to_string)
+                .chain(regions)
+                .collect(),
+            FaultScope::OtherRegions => regions.collect(),
+            FaultScope::These(ends) => ends.iter().map(ToString::to_string).collect(),
+            FaultScope::Clients => Vec::new(),
+        };
+        for end in ends {
+            if *direction != Direction::In {
+                links.insert((node.to_string(), end.clone()));
+            }
+            if *direction != Direction::Out {
+                links.insert((end, node.to_string()));
+            }
+        }
+    }
+    links
+}

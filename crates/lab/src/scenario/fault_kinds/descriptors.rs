@@ -1,0 +1,338 @@
+//! Describes each kind of fault in one row. No column has a default, and a kind without a row does not compile.
+
+use super::Component::*;
+use super::Modes::*;
+use super::RandomUse::*;
+use super::Setting::*;
+use super::{Descriptor, FaultKind, StoreFault};
+
+// Why a fault had no effect.
+const ALREADY_STOPPED: &str = "another fault had already stopped its nodes";
+const NOTHING_UNSYNCED: &str =
+    "the node had no unsynced write to lose; add writes, or lower `after_syncs`";
+const NO_WRITE: &str =
+    "the node did not write to its disk meanwhile; add writes, or make the fault last longer";
+const DAMAGE_UNREAD: &str = "the node never read the damaged bytes, or it was down, or another disk of its Region was already damaged; try another seed";
+const NOT_DAMAGED: &str =
+    "the lab damages only one disk of a Region at a time, and only that of a running node";
+const NO_MEMBERSHIP_CHANGE: &str =
+    "the membership change did not complete; a Region's last node cannot be removed";
+const NOT_RUNNING: &str = "the node was not running";
+const NO_LEADER: &str = "the Region had no leader that could commit the change";
+const CLOCK_UNREAD: &str = "the node did not read its clock meanwhile";
+const NO_REQUEST: &str = "no request matched it meanwhile";
+const NO_CLIENT: &str = "no client used the node meanwhile";
+const NO_STORE_REQUEST: &str = "no request reached a custom key store meanwhile";
+const NO_MESSAGE: &str =
+    "no message used the affected links meanwhile; make the fault last longer, or add traffic";
+
+// Why a mode cannot inject a fault, and which mode can.
+const CANNOT_PAUSE: &str = "a simulated node cannot be paused; use `stall`, which holds back all of the \
+    node's traffic, or use `keyrum lab run`, which pauses real processes";
+const CANNOT_TEAR: &str = "the simulator does not model this fault; use `keyrum lab run`, or `torn-writes` in a simulation";
+const SYSTEM_CLOCK: &str = "real processes use the system clock, which the lab cannot change; use `keyrum \
+    lab sim`";
+const TCP_ORDERS: &str = "TCP prevents duplicated and reordered messages between real processes; use \
+    `keyrum lab sim`, which injects this fault above TCP";
+const NO_SNAPSHOT_CONTROL: &str = "the lab cannot make a real process take a snapshot at a chosen moment; lower \
+    `snapshot_every` for more frequent snapshots, or use `keyrum lab sim`";
+const REAL_DIRECTORY: &str = "the lab cannot replace the data directory of a real process; use `keyrum lab \
+    sim`";
+const MANUAL_ROTATION: &str = "only a simulation rotates domain keys as a fault; use `keyrum lab sim`, or run \
+    `keyrum domain-key rotate` manually";
+const TCP_RETRANSMITS: &str = "between real processes, TCP retransmits the data that a partition drops; use \
+    `keyrum lab sim`, which injects this fault below TCP";
+const ONE_PROCESS: &str = "the lab cannot start a second node on the data directory of a real process; use \
+    `keyrum lab sim`";
+const COMBINED_FAULT: &str = "only `keyrum lab sim` supports this fault; with real processes, combine the \
+    faults `sever` and `time-passes` instead";
+const LONG_CERTIFICATES: &str = "the certificates of real processes are valid for days; use `keyrum lab sim`, \
+    whose certificates can expire during a run";
+
+macro_rules! descriptors {
+    ($($kind:ident $(($store:ident))? { $($columns:tt)* })*) => {
+        impl FaultKind {
+            /// All kinds, in the order of the documentation. Seeds draw from this list, so its order must not change.
+            pub const ALL: [Self; [$(stringify!($kind)),*].len()] = [$(Self::$kind $((StoreFault::$store))?),*];
+
+            pub(super) fn descriptor(self) -> &'static Descriptor {
+                match self {
+                    $(Self::$kind $((StoreFault::$store))? => &Descriptor { $($columns)* },)*
+                }
+            }
+        }
+    };
+}
+
+descriptors! {
+    Crash {
+        name: "crash", settings: &[For, Node, Unsynced],
+        component: Process, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: ALREADY_STOPPED,
+    }
+    Blackout {
+        name: "blackout", settings: &[For, Unsynced],
+        component: Process, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: ALREADY_STOPPED,
+    }
+    Pause {
+        name: "pause", settings: &[For, Node],
+        component: Process, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlyProcesses(CANNOT_PAUSE), why_no_effect: ALREADY_STOPPED,
+    }
+    LostWrites {
+        name: "lost-writes", settings: &[For, Node, AfterSyncs],
+        component: Disk, nodes_min: 1, adds_node: false, random: Always,
+        modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED,
+    }
+    TornWrites {
+        name: "torn-writes", settings: &[For, Node, AfterSyncs],
+        component: Disk, nodes_min: 1, adds_node: false, random: Always,
+        modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED,
+    }
+    SyncFails {
+        name: "sync-fails", settings: &[For, Node, AfterSyncs],
+        component: Disk, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_WRITE,
+    }
+    DiskFull {
+        name: "disk-full", settings: &[For, Node],
+        component: Disk, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_WRITE,
+    }
+    SlowDisk {
+        name: "slow-disk", settings: &[For, Node, Latency],
+        component: Disk, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_WRITE,
+    }
+    BitFlip {
+        name: "bit-flip", settings: &[For, Node],
+        component: Disk, nodes_min: 3, adds_node: true, random: Always,
+        modes: Both, why_no_effect: DAMAGE_UNREAD,
+    }
+    Tear {
+        name: "tear", settings: &[For, Node],
+        component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
+        modes: OnlyProcesses(CANNOT_TEAR), why_no_effect: NOT_DAMAGED,
+    }
+    OldDisk {
+        name: "old-disk", settings: &[For, Node],
+        component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
+        modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED,
+    }
+    LostDisk {
+        name: "lost-disk", settings: &[For, Node],
+        component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
+        modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED,
+    }
+    Isolate {
+        name: "isolate", settings: &[For, Node, Clients],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    OneWay {
+        name: "one-way", settings: &[For, Node, Clients, Direction],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Halves {
+        name: "halves", settings: &[For],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Minority {
+        name: "minority", settings: &[For, Node, Clients],
+        component: Consensus, nodes_min: 3, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Bridge {
+        name: "bridge", settings: &[For, Node],
+        component: Consensus, nodes_min: 3, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Ring {
+        name: "ring", settings: &[For],
+        component: Consensus, nodes_min: 4, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    CutPair {
+        name: "cut-pair", settings: &[For, Node, To, Direction],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    CutClient {
+        name: "cut-client", settings: &[For, Node, Client],
+        component: Api, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_CLIENT,
+    }
+    Stall {
+        name: "stall", settings: &[For, Node],
+        component: Process, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Slow {
+        name: "slow", settings: &[For, Node, To, Latency],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Lose {
+        name: "lose", settings: &[For, Node, To, Percent, BetweenRegions],
+        component: Consensus, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Repeat {
+        name: "repeat", settings: &[For, Node, Percent, BetweenRegions],
+        component: Consensus, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE,
+    }
+    Reorder {
+        name: "reorder", settings: &[For, Node, Percent, BetweenRegions],
+        component: Consensus, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE,
+    }
+    Bandwidth {
+        name: "bandwidth", settings: &[For, Node, To, Rate, BetweenRegions],
+        component: Consensus, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Sever {
+        name: "sever", settings: &[For, To, Direction],
+        component: Courier, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    CutCourier {
+        name: "cut-courier", settings: &[For, Node, To, Direction],
+        component: Courier, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Delay {
+        name: "delay", settings: &[For],
+        component: Courier, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    Distant {
+        name: "distant", settings: &[For, To, Latency],
+        component: Courier, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MESSAGE,
+    }
+    ClockOff {
+        name: "clock-off", settings: &[For, Node, By],
+        component: Clock, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+    }
+    ClockJump {
+        name: "clock-jump", settings: &[For, Node, By],
+        component: Clock, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+    }
+    MemberAdded {
+        name: "member-added", settings: &[],
+        component: Members, nodes_min: 1, adds_node: true, random: Always,
+        modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE,
+    }
+    MemberRemoved {
+        name: "member-removed", settings: &[Node],
+        component: Members, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE,
+    }
+    SnapshotNow {
+        name: "snapshot-now", settings: &[Node],
+        component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING,
+    }
+    PurgeNow {
+        name: "purge-now", settings: &[Node],
+        component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING,
+    }
+    TimePasses {
+        name: "time-passes", settings: &[Days, By],
+        component: Clock, nodes_min: 1, adds_node: false, random: Always,
+        modes: Both, why_no_effect: NO_LEADER,
+    }
+    DomainKeyTurns {
+        name: "domain-key-turns", settings: &[],
+        component: DomainKey, nodes_min: 1, adds_node: false, random: Always,
+        modes: OnlySimulation(MANUAL_ROTATION), why_no_effect: NO_LEADER,
+    }
+    Answer {
+        name: "answer", settings: &[For, Answer, Operations, AfterChange, Percent, Times],
+        component: Api, nodes_min: 1, adds_node: false, random: Never,
+        modes: Both, why_no_effect: NO_REQUEST,
+    }
+    Outage {
+        name: "outage", settings: &[For],
+        component: Api, nodes_min: 1, adds_node: false, random: Never,
+        modes: Both, why_no_effect: NO_REQUEST,
+    }
+    ClockDrift {
+        name: "clock-drift", settings: &[For, Node, By],
+        component: Clock, nodes_min: 2, adds_node: false, random: Never,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+    }
+    ClockRate {
+        name: "clock-rate", settings: &[For, Node, Speed],
+        component: Clock, nodes_min: 2, adds_node: false, random: Never,
+        modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
+    }
+    HalfOpen {
+        name: "half-open", settings: &[Node],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Never,
+        modes: OnlySimulation(TCP_RETRANSMITS), why_no_effect: NO_MESSAGE,
+    }
+    SecondStart {
+        name: "second-start", settings: &[Node],
+        component: Disk, nodes_min: 1, adds_node: false, random: Never,
+        modes: OnlySimulation(ONE_PROCESS), why_no_effect: NOT_RUNNING,
+    }
+    Away {
+        name: "away", settings: &[For, Days],
+        component: Courier, nodes_min: 1, adds_node: false, random: Never,
+        modes: OnlySimulation(COMBINED_FAULT), why_no_effect: NO_MESSAGE,
+    }
+    CertificatesEnd {
+        name: "certificates-end", settings: &[For],
+        component: Consensus, nodes_min: 2, adds_node: false, random: Never,
+        modes: OnlySimulation(LONG_CERTIFICATES), why_no_effect: NO_MESSAGE,
+    }
+    Store(Slow) {
+        name: "store-slow", settings: &[For, Latency],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(Refuses) {
+        name: "store-refuses", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(Garbage) {
+        name: "store-garbage", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(WrongIntegrity) {
+        name: "store-wrong-integrity", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(Forgets) {
+        name: "store-forgets", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(Rotates) {
+        name: "store-rotates", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(LocksOut) {
+        name: "store-locks-out", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Store(Dies) {
+        name: "store-dies", settings: &[For],
+        component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
+        modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+}
