@@ -75,6 +75,7 @@ async fn messages_wait_for_a_region_that_is_down() {
         let start = format!("{east} -> {ireland}: 1 waiting for delivery, the oldest message for ");
         let line = text.lines().find(|line| line.starts_with(&start));
         line.is_some_and(|line| line.contains("cannot reach node"))
+            && text.contains(&format!("replication from {east} to {ireland} is blocked"))
     })
     .await;
 

@@ -154,6 +154,13 @@ async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
         "{rejected:?}"
     );
     assert_eq!(list_keys(&cluster, SECOND_REGION, BOB).await, UNRECOGNIZED);
+    // The status must say so even if the Region that it waits for is down.
+    cluster.command(&["kill", "eu-west-1/1"]).await;
+    let status = String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
+    assert!(status.contains("IAM writes are frozen"), "{status}");
+    cluster.command(&["restart", "eu-west-1/1"]).await;
+    let is_back = async || list_keys(&cluster, SECOND_REGION, BOB).await == UNRECOGNIZED;
+    wait::until_true("the restarted Region", wait::LONG, is_back).await;
     let output = reconcile(&cluster, FIRST_REGION).await;
     assert!(
         output.contains("user bob of account 111122223333: updated"),

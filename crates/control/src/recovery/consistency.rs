@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::Failure;
 use crate::discovery::RunningCluster;
 use crate::membership::leaders;
+use crate::recovery::blocked_channels;
 use crate::recovery::reconcile::Reconciler;
 use crate::status::NodeReport;
 
@@ -25,8 +26,8 @@ pub struct ConsistencyReport {
 
 /// Compares the Regions that have a leader according to `nodes`.
 ///
-/// It checks, in this order, for Regions that have *diverged* (one has lost writes that another has seen), for
-/// unfinished Region removals, and for identities (accounts, users and roles) and multi-Region keys that differ.
+/// It checks, in this order, for blocked channels, for Regions that have *diverged* (one has lost writes that another
+/// has seen), for frozen IAM writes, for unfinished Region removals, and for identities and multi-Region keys that differ.
 pub async fn compare(
     cluster: &RunningCluster,
     nodes: &[NodeReport],
@@ -62,27 +63,49 @@ pub async fn compare(
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
     let mut problems = add_elected_leaders(&mut reconciler, cluster, nodes).await;
-    // Look for Regions that have diverged. The problems so far only name Regions that were skipped.
-    let skipped_region_count = problems.len();
+    let (blocked, differences) = tokio::join!(
+        blocked_channels::find(&reconciler.regions),
+        differences(
+            cluster,
+            &reconciler,
+            has_broken_channel,
+            has_identity_versions
+        )
+    );
+    problems.extend(blocked.into_iter().chain(differences?));
+    Ok(ConsistencyReport { problems })
+}
+
+/// Returns a message for each difference between the reconciler's Regions.
+async fn differences(
+    cluster: &RunningCluster,
+    reconciler: &Reconciler,
+    has_broken_channel: bool,
+    has_identity_versions: bool,
+) -> Result<Vec<String>, Failure> {
+    let mut problems = Vec::new();
     if has_identity_versions {
         problems.extend(reconciler.regions_awaiting_reconciliation().await?.iter().map(|region| {
             format!("{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}`")
         }));
     }
     // Report a broken channel in general terms if no Region was named above.
-    if has_broken_channel && problems.len() == skipped_region_count {
+    if has_broken_channel && problems.is_empty() {
         problems.push("two Regions have diverged; run `keyrum cluster reconcile REGION` with the Region that lost data".to_owned());
     }
-    let is_diverged = problems.len() > skipped_region_count;
-    if let Some(problem) = unfinished_removal(cluster, &reconciler).await? {
+    let is_diverged = !problems.is_empty();
+    if has_identity_versions && let Some(first) = cluster.order.first() {
+        problems.extend(reconciler.frozen_iam_writes(first).await?);
+    }
+    if let Some(problem) = unfinished_removal(cluster, reconciler).await? {
         problems.push(problem);
-        return Ok(ConsistencyReport { problems });
+        return Ok(problems);
     }
     if has_identity_versions {
         problems.extend(reconciler.identity_differences().await?);
     }
-    problems.extend(key_problems(&reconciler, is_diverged).await?);
-    Ok(ConsistencyReport { problems })
+    problems.extend(key_problems(reconciler, is_diverged).await?);
+    Ok(problems)
 }
 
 /// Waits for the new leader of each Region that is in an election, and adds it to the reconciler. Returns a message for
@@ -160,7 +183,13 @@ async fn unfinished_removal(
         (None, Some(region)) => (region, " --lost", ""),
         (None, None) => return Ok(None),
     };
+    let mut homes = views.values().filter_map(|view| view.identities.as_ref());
+    let effect = if homes.any(|identities| identities.home == *region) {
+        ". Until then, IAM writes are frozen"
+    } else {
+        ""
+    };
     Ok(Some(format!(
-        "{region}: its removal is unfinished; run `keyrum cluster remove-region {region}{flag}`{hint}"
+        "{region}: its removal is unfinished; run `keyrum cluster remove-region {region}{flag}`{hint}{effect}"
     )))
 }

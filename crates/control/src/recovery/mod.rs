@@ -2,5 +2,6 @@
 //! them.
 
 pub mod backup;
+mod blocked_channels;
 pub mod consistency;
 pub mod reconcile;

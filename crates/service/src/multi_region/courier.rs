@@ -280,6 +280,12 @@ impl Couriers {
         };
     }
 
+    fn clear_failure(&self, to: &Region) {
+        if let Some(status) = self.statuses().get_mut(to) {
+            (status.last_error, status.divergence) = (None, None);
+        }
+    }
+
     fn clear_status(&self, to: &Region) {
         self.statuses().remove(to);
     }
@@ -429,6 +435,7 @@ impl Replication {
         if empties_queue || !held.is_empty() {
             route.batch_timeout.record_success(started.elapsed());
         }
+        self.couriers.clear_failure(&route.to);
         if through > after {
             route.acknowledge(through);
         }
@@ -463,6 +470,12 @@ impl Replication {
                     route.preferred_node = Some(node);
                     route.probe_timeout.record_success(started.elapsed());
                     return Ok(receipt);
+                }
+                Err(error) if error.is_undecodable() => {
+                    failure = format!(
+                        "{} runs an older release, which cannot read a queued message",
+                        route.to
+                    );
                 }
                 Err(error) => {
                     (failure, waited) = (error.to_string(), waited.max(error.timed_out_after))

@@ -154,6 +154,28 @@ impl Reconciler {
         Ok(self.persistent_findings(find).await?.0)
     }
 
+    /// Returns a message if the home Region rejects changes to identities because of a log loss. `first` is the cluster's
+    /// first Region.
+    pub(crate) async fn frozen_iam_writes(
+        &self,
+        first: &Region,
+    ) -> Result<Option<String>, Failure> {
+        let views = self.identity_versions().await?;
+        let home = current_home(&views, &self.removed).unwrap_or(first);
+        let Some(view) = views.get(home).filter(|view| !view.unreconciled.is_empty()) else {
+            return Ok(None);
+        };
+        let region: RegionView = self.request(home, &RecoveryRequest::Region).await?;
+        let others = super::abridge(view.unreconciled.iter().map(Region::to_string));
+        Ok(Feature::SingleIdentityHistory.applies_at(region.level).then(|| {
+            format!(
+                "IAM writes are frozen, so no access can be granted or revoked: {home} has lost part of its log, and has \
+                 not compared its identities with {others}. Run `keyrum cluster reconcile {home}`, or remove a lost \
+                 Region with `keyrum cluster remove-region REGION --lost`"
+            )
+        }))
+    }
+
     /// Returns a description of each Region whose identities differ from those of their home.
     pub async fn identity_differences(&self) -> Result<Vec<String>, Failure> {
         let reachable_home = |views: &IdentityViews| {
