@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use keyrum_tests::sdk::{self, FIRST_REGION};
+use keyrum_tests::http::RawRequest;
+use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION};
 use keyrum_tests::writers::{self, Writers};
 use keyrum_tests::{keyrum, wait};
 use rustix::process::{Pid, Signal, kill_process};
@@ -52,6 +53,28 @@ fn status(dir: &Path, node: &str) -> Option<Value> {
     Some(line["status"].clone()).filter(|status| !status.is_null())
 }
 
+async fn create_cluster(previous_binary: &Path, dir: &Path, topology: &str) {
+    std::fs::write(dir.join("topology.toml"), topology).unwrap();
+    // The previous release creates the data directory. The nodes then run as separate processes, so that each can be
+    // restarted with another binary.
+    let ready = dir.join("ready.json");
+    let args = ["cluster", "up", "--ready-file", ready.to_str().unwrap()];
+    let up = Process::start(previous_binary, dir, &args, "up");
+    wait::until_true("ready file", wait::LONG, async || ready.exists()).await;
+    up.stop().await;
+}
+
+/// Starts the endpoint, and returns it with its URL.
+async fn start_endpoint(dir: &Path) -> (Process, String) {
+    let endpoint = Process::start(keyrum(), dir, &["endpoint"], "endpoint");
+    let url = wait::until("URL of the endpoint", wait::LONG, async || {
+        let printed = std::fs::read_to_string(dir.join("endpoint")).unwrap();
+        let (_, url) = printed.split_once(" at ")?;
+        url.split_once(' ').map(|(url, _)| url.to_owned())
+    });
+    (endpoint, url.await)
+}
+
 /// Catches a release whose nodes cannot work with nodes of the previous release, or lose their data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_upgraded_one_after_the_other() {
@@ -61,14 +84,7 @@ async fn nodes_are_upgraded_one_after_the_other() {
     };
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    std::fs::write(dir.join("topology.toml"), TOPOLOGY).unwrap();
-    // The previous release creates the data directory. The nodes then run as separate processes, so that each can be
-    // restarted with another binary.
-    let ready = dir.join("ready.json");
-    let args = ["cluster", "up", "--ready-file", ready.to_str().unwrap()];
-    let up = Process::start(&previous_binary, dir, &args, "up");
-    wait::until_true("ready file", wait::LONG, async || ready.exists()).await;
-    up.stop().await;
+    create_cluster(&previous_binary, dir, TOPOLOGY).await;
 
     let start = |program: &Path, id: u64| {
         let id = id.to_string();
@@ -76,13 +92,8 @@ async fn nodes_are_upgraded_one_after_the_other() {
         Process::start(program, dir, &args, &format!("node-{id}"))
     };
     let nodes: Vec<_> = (1..=3).map(|id| start(&previous_binary, id)).collect();
-    let _endpoint = Process::start(keyrum(), dir, &["endpoint"], "endpoint");
-    let url = wait::until("URL of the endpoint", wait::LONG, async || {
-        let printed = std::fs::read_to_string(dir.join("endpoint")).unwrap();
-        let (_, url) = printed.split_once(" at ")?;
-        url.split_once(' ').map(|(url, _)| url.to_owned())
-    });
-    let kms = [sdk::client(&url.await, FIRST_REGION, "test")];
+    let (_endpoint, url) = start_endpoint(dir).await;
+    let kms = [sdk::client(&url, FIRST_REGION, "test")];
     wait::until_true("response from the endpoint", wait::LONG, async || {
         kms[0].list_keys().limit(1).send().await.is_ok()
     })
@@ -117,4 +128,61 @@ async fn nodes_are_upgraded_one_after_the_other() {
     let histories = writers.stop().await;
     let violations = writers::check(&kms[0], &histories).await;
     writers::assert_no_violations("after the upgrade", &violations);
+}
+
+/// Catches an IAM write that blocks the channel to an older Region, or that is rejected although that Region can read it.
+#[tokio::test(flavor = "multi_thread")]
+async fn identities_reach_a_region_that_is_not_upgraded() {
+    let Some(previous_binary) = std::env::var_os("KEYRUM_FORMER_BIN").map(PathBuf::from) else {
+        keyrum_prerequisites::Prerequisite::Released.skip();
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let regions = [FIRST_REGION, SECOND_REGION]
+        .map(|name| format!("[[region]]\nname = '{name}'\nnodes = [{{ id = 1 }}]\n"));
+    let topology = format!("port = 0\ncredentials = 'any'\n{}", regions.concat());
+    create_cluster(&previous_binary, dir, &topology).await;
+    let start = |program, region| {
+        Process::start(
+            program,
+            dir,
+            &["node", "--region", region, "--node", "1"],
+            region,
+        )
+    };
+    let level = async |region: &str| {
+        wait::until("the node's own feature level", wait::LONG, async || {
+            let status = status(dir, &format!("{region}/1"))?;
+            let level = status["feature_level"].as_u64()?;
+            (status["ready"] == true && status["supported_feature_level"] == level).then_some(level)
+        })
+        .await
+    };
+    let _first = start(keyrum(), FIRST_REGION);
+    let second = start(&previous_binary, SECOND_REGION);
+    level(FIRST_REGION).await;
+    let has_groups = level(SECOND_REGION).await >= 15;
+    let (_endpoint, url) = start_endpoint(dir).await;
+    let iam = async |form: &str| {
+        let root = aws_sdk_kms::config::Credentials::new("test", "test", None, None, "tests");
+        let request = RawRequest::sts(format!("Version=2010-05-08&Action={form}"));
+        let request = request.signed_with(&root, (&url, FIRST_REGION, "iam"));
+        request.send(&url).await.unwrap()
+    };
+    let is_delivered = async || {
+        status(dir, "us-east-1/1").is_some_and(|status| status["channels"][0]["waiting"] == 0)
+    };
+
+    let group = iam("CreateGroup&GroupName=early").await;
+    assert_eq!(group.status == 200, has_groups, "{}", group.text());
+    assert!(has_groups || group.text().contains(SECOND_REGION));
+    assert_eq!(iam("CreateUser&UserName=ada").await.status, 200);
+    wait::until_true("the user's delivery", wait::LONG, is_delivered).await;
+
+    second.stop().await;
+    let _second = start(keyrum(), SECOND_REGION);
+    level(SECOND_REGION).await;
+    assert_eq!(iam("CreateGroup&GroupName=late").await.status, 200);
+    wait::until_true("the group's delivery", wait::LONG, is_delivered).await;
 }

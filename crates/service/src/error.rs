@@ -410,6 +410,17 @@ pub enum ServiceError {
         /// The other Region.
         region: Region,
     },
+    /// Another Region could not read the messages of this write. UnsupportedOperationException.
+    #[error(
+        "this change needs feature level {needed} in every Region that receives it, but {region} has not confirmed that \
+         level; nothing was changed. Upgrade and start all nodes of {region}, and try again"
+    )]
+    RegionBehind {
+        /// The other Region.
+        region: Region,
+        /// The feature level of the messages.
+        needed: u32,
+    },
     /// The only voter's clock has jumped, and no operator has accepted that. KMSInternalException.
     #[error("key deletion is suspended after a jump of the system clock; nothing was changed")]
     ClockJumpUnconfirmed,

@@ -452,6 +452,8 @@ pub enum Event {
         /// The other Region.
         from: Region,
     },
+    /// Every other Region has reached this Region's feature level.
+    UpgradeCompleted,
 }
 
 impl Event {
@@ -518,6 +520,7 @@ impl Event {
             | Self::LogLossRecorded { .. }
             | Self::IdentityMerged { .. }
             | Self::JoinCompleted
+            | Self::UpgradeCompleted
             | Self::IdentitiesAwaited { .. }
             | Self::IdentityStaged { .. }
             | Self::StagedIdentitiesDiscarded { .. }

@@ -47,5 +47,9 @@ pub(crate) fn set_level(state: &mut State, level: u32) {
     if is_gained(state, level, Feature::PermanentTombstones) && may_lack_tombstones {
         state.put(Row::IncompleteTombstones);
     }
+    let is_upgrade = state.has(Feature::Authorization);
+    if is_upgrade && Feature::UpgradeTracking.applies_at(level) && state.upgraded_from().is_none() {
+        state.put(Row::UpgradedFrom(state.feature_level()));
+    }
     state.edit_registers(|registers| registers.feature_level = level);
 }

@@ -369,6 +369,7 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::IdentitiesMoved { .. }
         | Event::DrainCanceled
         | Event::LogLossRecorded { .. }
+        | Event::UpgradeCompleted
         | Event::JoinCompleted => recovery::evolve(state, event),
         Event::KeyUsesRecorded { uses } => last_use::store_uses(state, uses),
         Event::KeyMaterialImported { .. }

@@ -97,6 +97,10 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         RecoveryStep::MergeStagedIdentities { from, checksum } => {
             identity::merge_staged(state, from, *checksum)?
         }
+        RecoveryStep::CompleteUpgrade(level) => {
+            let is_complete = state.upgraded_from().is_some() && *level >= state.feature_level();
+            Vec::from_iter(is_complete.then_some(Event::UpgradeCompleted))
+        }
         RecoveryStep::CompleteJoin => {
             Vec::from_iter(state.is_new_region().then_some(Event::JoinCompleted))
         }
@@ -165,6 +169,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             }
         }
         Event::LogLossRecorded { others } => log_loss::record(state, others),
+        Event::UpgradeCompleted => state.remove(RowName::UpgradedFrom),
         Event::JoinCompleted => state.remove(RowName::NewRegion),
         Event::DrainCanceled => {
             let own_region = state.region().clone();

@@ -86,6 +86,7 @@ pub struct State {
     log_loss: Option<Arc<LogLoss>>,
     is_new_region: bool,
     may_lack_tombstones: bool,
+    upgraded_from: Option<u32>,
     digest: Digest,
     /// Not part of the replicated state. They are set only during [`crate::apply_with_switches`].
     pub(crate) switches: Switches,
@@ -162,6 +163,7 @@ impl State {
             log_loss: None,
             is_new_region: false,
             may_lack_tombstones: false,
+            upgraded_from: None,
             digest,
             switches: Switches::NONE,
         }
@@ -336,6 +338,10 @@ impl State {
                 let previous = self.key_stores.put_key(*key, stored);
                 previous.map(|stored| RowHash::of(&Row::BackingKeyLink { key: *key, stored }))
             }
+            Row::UpgradedFrom(level) => {
+                let previous = self.upgraded_from.replace(*level);
+                previous.map(|previous| RowHash::of(&Row::UpgradedFrom(previous)))
+            }
             Row::LogLoss(loss) => {
                 let previous = self.log_loss.replace(Arc::clone(loss));
                 previous.map(|previous| RowHash::of(&Row::LogLoss(previous)))
@@ -384,6 +390,10 @@ impl State {
                 self.removed_regions.remove_mut(region);
                 let region = region.clone();
                 previous.map(|first| RowHash::of(&Row::RemovedRegion { region, first }))
+            }
+            RowName::UpgradedFrom => {
+                let previous = self.upgraded_from.take();
+                previous.map(|previous| RowHash::of(&Row::UpgradedFrom(previous)))
             }
             RowName::LogLoss => {
                 let previous = self.log_loss.take();

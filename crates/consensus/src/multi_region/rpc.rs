@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_peers::{RpcKind, codec};
+use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Feature};
 use keyrum_types::{NodeId, Region};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::ReadMode;
 use crate::group::{Group, Inner};
 use crate::multi_region::wire_types::{
     Delivery, Extension, IdentityProgress, Receipt, Receiver, Undelivered,
@@ -97,6 +99,18 @@ impl Group {
             .await
     }
 
+    /// Queries one node of another Region for that Region's feature level.
+    pub async fn feature_level_of(
+        &self,
+        region: &Region,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<u32, Undelivered> {
+        let (request, writes) = ((Delivery::probe(0), Extension::LevelQuery), 0);
+        self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout)
+            .await
+    }
+
     /// Sends an RPC to one node of another Region, and returns its response. Until then, its `writes` count as
     /// unresolved.
     async fn call_region<Q: Serialize + Sync, A: DeserializeOwned>(
@@ -147,7 +161,22 @@ pub(crate) async fn handle_cross_region_rpc(
         return Ok(codec::encode(&receiver.identity_progress(from).await?));
     }
     let (mut delivery, extension) = Delivery::decode(body).map_err(|error| error.to_string())?;
-    delivery.backlog = extension.map(|Extension::Backlog(backlog)| backlog);
+    match extension {
+        None => {}
+        Some(Extension::Backlog(backlog)) => delivery.backlog = Some(backlog),
+        Some(Extension::LevelQuery) => {
+            let state = Group { inner }.read(ReadMode::Linearizable).await;
+            let state = state.map_err(|error| error.to_string())?;
+            // A Region that has just been created is about to raise its level.
+            let is_new = !state.has(Feature::Authorization);
+            let level = if is_new {
+                FEATURE_LEVEL_SUPPORTED
+            } else {
+                state.feature_level()
+            };
+            return Ok(codec::encode(&level));
+        }
+    }
     let receipt = receiver.receive(from, delivery).await?;
     Ok(codec::encode(&receipt))
 }

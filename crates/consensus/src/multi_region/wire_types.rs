@@ -35,6 +35,8 @@ pub struct Delivery {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Extension {
     Backlog(IdentityBacklog),
+    /// Follows an empty delivery, and requests the Region's feature level instead of a receipt.
+    LevelQuery,
 }
 
 impl Delivery {

@@ -287,6 +287,9 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
                  Nothing was changed. Run keyrum cluster status for recovery steps."
             ),
         ),
+        error @ ServiceError::RegionBehind { .. } => {
+            ApiError::client("UnsupportedOperationException", error.to_string())
+        }
         ServiceError::ClockJumpUnconfirmed => ApiError::server(
             "KMSInternalException",
             "Key deletion is suspended, because the system clock of the Region's only voter has jumped. Nothing was \

@@ -30,8 +30,8 @@ use keyrum_consensus::Group;
 use keyrum_crypto::{SessionTokenKey, UnsealError};
 use keyrum_runtime::World;
 use keyrum_state::{
-    AccessKey, Command, Enforcement, Feature, Identity, IdentityName, Refusal, SessionKey,
-    StoredPolicy, access_key_secret_name, command, session_key_secret_name,
+    AccessKey, Command, Enforcement, Event, Feature, Identity, IdentityName, Refusal, SessionKey,
+    StoredPolicy, access_key_secret_name, command, decide, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -41,6 +41,7 @@ use zeroize::Zeroizing;
 use crate::faults::FaultEffects;
 use crate::log::LogClient;
 use crate::multi_region::Replication;
+use crate::request::policy_errors::PolicyTexts;
 use crate::secrets::Secrets;
 use crate::{ServiceError, Settings};
 
@@ -216,6 +217,25 @@ impl IdentityManager {
         Ok(())
     }
 
+    /// Proposes a change to identities, unless another Region could not read it. Call this after a linearizable read.
+    async fn propose_change(&self, change: Command) -> Result<Vec<Event>, ServiceError> {
+        let regions = self.group.remote_regions();
+        if !regions.is_empty() {
+            let state = self.group.state();
+            let needed = match decide(&state, None, self.world.clock.now(), &change) {
+                Ok(events) => state.level_added_by(&events),
+                // The command is proposed again with resealed secrets.
+                Err(Refusal::DomainKeyRetired { .. }) => stored_by(&change).map(Identity::level),
+                Err(refusal) => return Err(PolicyTexts::of(&change).locate(refusal).into()),
+            };
+            drop(state);
+            if let Some(needed) = needed {
+                Box::pin(self.replication.require_level(&regions, needed)).await?;
+            }
+        }
+        self.log.propose_as_region(change).await
+    }
+
     /// Updates one identity with optimistic concurrency control, and returns whether anything changed.
     ///
     /// `change` receives the current identity, and returns the new one, or `None` to leave it unchanged.
@@ -235,7 +255,7 @@ impl IdentityManager {
             drop(state);
             self.ensure_session_key().await?;
             let put = Command::PutIdentity(command::PutIdentity { identity, expected });
-            match self.log.propose_as_region(put).await {
+            match self.propose_change(put).await {
                 Ok(events) => return Ok(!events.is_empty()),
                 Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => {}
                 Err(ServiceError::Refused(refusal)) => return Err(refusal.into()),
@@ -284,7 +304,8 @@ impl IdentityManager {
             name: name.clone(),
             expected: None,
         });
-        match self.log.propose_as_region(delete).await {
+        self.log.latest_identities().await?;
+        match self.propose_change(delete).await {
             Ok(_) => Ok(()),
             Err(ServiceError::Refused(refusal)) => Err(refusal.into()),
             Err(error) => Err(error.into()),
@@ -481,6 +502,14 @@ fn unseal_failed(name: &str, error: UnsealError) -> ServiceError {
             ServiceError::DomainKeyMissing { version }
         }
         _ => failed,
+    }
+}
+
+fn stored_by(change: &Command) -> Option<&Identity> {
+    match change {
+        Command::PutIdentity(put) => Some(&put.identity),
+        Command::ChangeIdentities(change) => change.put.as_ref(),
+        _ => None,
     }
 }
 

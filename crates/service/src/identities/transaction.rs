@@ -246,8 +246,7 @@ impl IdentityManager {
             self.log.require_feature(feature).await?;
             self.ensure_session_key().await?;
             match self
-                .log
-                .propose_as_region(Command::ChangeIdentities(command::ChangeIdentities {
+                .propose_change(Command::ChangeIdentities(command::ChangeIdentities {
                     based_on,
                     delete,
                     put,

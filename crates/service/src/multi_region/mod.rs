@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod courier;
 mod divergence;
+mod levels;
 mod recovery;
 pub(crate) mod remote_regions;
 
@@ -15,6 +16,7 @@ use crate::faults::FaultEffects;
 use crate::log::LogClient;
 use crate::multi_region::backup::Backups;
 use crate::multi_region::courier::Couriers;
+use crate::multi_region::levels::RegionLevels;
 use crate::request::quota::Quotas;
 use crate::secrets::Secrets;
 
@@ -29,6 +31,7 @@ pub struct Replication {
     /// The shared data of the tasks that deliver messages to other Regions.
     couriers: Couriers,
     backups: Backups,
+    levels: RegionLevels,
 }
 
 impl Replication {
@@ -48,6 +51,7 @@ impl Replication {
             quotas: quotas.clone(),
             couriers,
             backups: Backups::default(),
+            levels: RegionLevels::default(),
         })
     }
 }

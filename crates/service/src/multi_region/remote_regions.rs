@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use keyrum_crypto::{RegionKey, RegionPublicKey};
 use keyrum_runtime::spawn;
@@ -124,7 +125,7 @@ impl Replication {
     pub async fn run_couriers(self: &Arc<Self>) {
         tokio::select! {
             _ = self.group.stopped() => {}
-            () = self.supervise_couriers() => {}
+            _ = join(self.supervise_couriers(), self.track_upgrade()) => {}
         }
     }
 

@@ -120,7 +120,7 @@ impl Service {
             });
         };
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
-        self.preview_family_command(ctx, command(to)).await?;
+        let preview = self.preview_family_command(ctx, command(to)).await?;
         check_tag_characters(&input.tags)?;
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
@@ -128,6 +128,7 @@ impl Service {
         self.replication()
             .check_region_reachable(to, deadline)
             .await?;
+        self.replication().require_readable(to, &preview).await?;
         let proposed = timeout_at(deadline, self.log().propose_with_index(ctx, command(to)));
         let (index, events) = proposed
             .await
@@ -229,6 +230,7 @@ impl Service {
         self.replication()
             .check_region_reachable(to, deadline)
             .await?;
+        self.replication().require_readable(to, &preview).await?;
         let now = self.inner.world.clock.now();
         let caller = self.log().caller_for_log(ctx);
         let has_audit_details = caller.details.audit.is_some();

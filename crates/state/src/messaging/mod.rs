@@ -2,4 +2,5 @@
 //! keys and identities.
 
 pub(crate) mod channel;
+pub(crate) mod levels;
 pub(crate) mod outbox;

@@ -92,6 +92,8 @@ pub enum Feature {
     ServiceCallers,
     /// A Region stages the identity versions that it receives, and switches to a complete revision at once.
     AtomicIdentities,
+    /// A Region remembers its level from before an upgrade, until every other Region has been upgraded too.
+    UpgradeTracking,
     /// In ReplicateKey, the error that the key is a replica takes precedence over its Creating state.
     ReplicaErrorFirst,
     /// DeleteImportedKeyMaterial also deletes material that has expired, which then no longer counts as imported.
@@ -155,6 +157,7 @@ impl Feature {
             | Self::TokenPadding => const { supported(14) },
             Self::Groups | Self::ServiceCallers => const { supported(15) },
             Self::AtomicIdentities
+            | Self::UpgradeTracking
             | Self::ReplicaErrorFirst
             | Self::ExpiredMaterialDeletion
             | Self::HeldRotations => const { supported(16) },

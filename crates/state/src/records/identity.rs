@@ -147,7 +147,14 @@ enum StoredIdentity<'i> {
 
 impl Serialize for Identity {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let stored = match self {
+        self.stored().serialize(serializer)
+    }
+}
+
+impl Identity {
+    /// Returns the oldest encoding that can hold the identity.
+    fn stored(&self) -> StoredIdentity<'_> {
+        match self {
             Self::Account(account) => match &account.organization {
                 None => StoredIdentity::Account(Cow::Borrowed(account)),
                 Some(path) => StoredIdentity::MemberAccount(Cow::Borrowed(account), path.into()),
@@ -171,8 +178,7 @@ impl Serialize for Identity {
             }
             Self::Policy(policy) => StoredIdentity::Policy(Cow::Borrowed(policy)),
             Self::SessionKey(key) => StoredIdentity::SessionKey(Cow::Borrowed(key)),
-        };
-        stored.serialize(serializer)
+        }
     }
 }
 
@@ -212,21 +218,25 @@ impl From<StoredIdentity<'_>> for Identity {
 impl Identity {
     /// Returns the feature level from which every node of a Region can decode it.
     pub fn level(&self) -> u32 {
-        match self {
-            Self::Account(account) if account.organization.is_some() => {
-                Feature::Organizations.level()
-            }
-            Self::Role(role)
-                if (role.trust.parsed(PolicyKind::Trust)).is_some_and(Policy::names_session_id) =>
-            {
-                Feature::IamApi.level()
-            }
-            Self::Policy(_) => Feature::IamApi.level(),
-            Self::Group(_) | Self::InstanceProfile(_) => Feature::Groups.level(),
-            Self::User(user) if !user.iam.groups.is_empty() => Feature::Groups.level(),
-            _ if self.iam_settings().is_some_and(|iam| !iam.is_empty()) => Feature::IamApi.level(),
-            _ => Feature::Authorization.level(),
+        if let Self::Role(role) = self
+            && (role.trust.parsed(PolicyKind::Trust)).is_some_and(Policy::names_session_id)
+        {
+            return Feature::IamApi.level();
         }
+        let feature = match self.stored() {
+            StoredIdentity::Account(_)
+            | StoredIdentity::User(_)
+            | StoredIdentity::Role(_)
+            | StoredIdentity::SessionKey(_) => Feature::Authorization,
+            StoredIdentity::MemberAccount(..) => Feature::Organizations,
+            StoredIdentity::IamUser(..)
+            | StoredIdentity::IamRole(..)
+            | StoredIdentity::Policy(_) => Feature::IamApi,
+            StoredIdentity::GroupMember(..)
+            | StoredIdentity::Group(_)
+            | StoredIdentity::InstanceProfile(_) => Feature::Groups,
+        };
+        feature.level()
     }
 
     /// Returns the IAM settings of a user, role or group.

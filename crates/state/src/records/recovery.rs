@@ -71,6 +71,8 @@ pub enum RecoveryStep {
         /// The [`revisions_checksum`](crate::recovery::revisions_checksum) of all parts.
         checksum: u128,
     },
+    /// Records that every other Region has reached this feature level.
+    CompleteUpgrade(u32),
 }
 
 impl RecoveryStep {
@@ -84,6 +86,7 @@ impl RecoveryStep {
             Self::StageIdentities { .. } | Self::MergeStagedIdentities { .. } => {
                 Feature::AtomicIdentities.level()
             }
+            Self::CompleteUpgrade(_) => Feature::UpgradeTracking.level(),
             Self::RecordLogLoss(_) | Self::MergeIdentities { .. } | Self::CompleteJoin => {
                 Feature::IdentityMerge.level()
             }

@@ -127,6 +127,8 @@ pub(crate) enum Row {
         from: Region,
         update: Arc<IdentityUpdate>,
     },
+    /// The feature level before an upgrade, until every other Region is known to have reached this Region's level.
+    UpgradedFrom(u32),
 }
 
 impl Row {
@@ -164,6 +166,7 @@ pub(crate) enum RowName<'a> {
     IncompleteTombstones,
     CatchUp(&'a Region),
     StagedIdentity(&'a Region, &'a IdentityName),
+    UpgradedFrom,
 }
 
 /// The Region-wide values, which the state stores together in one row.

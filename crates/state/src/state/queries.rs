@@ -562,12 +562,18 @@ impl State {
             .chain(backing_key_links)
             .chain(removed)
             .chain(self.staging.rows())
+            .chain(self.upgraded_from.map(Row::UpgradedFrom))
             .chain(self.log_loss.clone().map(Row::LogLoss))
             .chain(self.is_new_region.then_some(Row::NewRegion))
             .chain(
                 self.may_lack_tombstones
                     .then_some(Row::IncompleteTombstones),
             )
+    }
+
+    /// Returns the feature level before this Region's upgrade, while another Region may still be at that level.
+    pub fn upgraded_from(&self) -> Option<u32> {
+        self.upgraded_from
     }
 
     /// Returns the record of a log loss, until every other Region has been compared with this one.

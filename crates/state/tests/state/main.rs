@@ -9,6 +9,7 @@ mod identity_cluster;
 mod identity_recovery;
 mod identity_replication;
 mod limits;
+mod message_levels;
 mod multi_region_imports;
 mod properties;
 mod revocations;

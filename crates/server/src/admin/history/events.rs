@@ -360,6 +360,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             json!({ "event": "RegionRemoved", "region": region.as_str() })
         }
         Event::DrainCanceled => json!({ "event": "DrainCanceled" }),
+        Event::UpgradeCompleted => json!({ "event": "UpgradeCompleted" }),
         Event::JoinCompleted => json!({ "event": "JoinCompleted" }),
         Event::LogLossRecorded { others } => {
             json!({ "event": "LogLossRecorded", "others": others })

@@ -228,6 +228,9 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "CancelDrain" => Command::Recover(command::Recover {
             step: RecoveryStep::CancelDrain,
         }),
+        "CompleteUpgrade" => Command::Recover(command::Recover {
+            step: RecoveryStep::CompleteUpgrade(line.words[0].parse().unwrap()),
+        }),
         "CompleteJoin" => Command::Recover(command::Recover {
             step: RecoveryStep::CompleteJoin,
         }),

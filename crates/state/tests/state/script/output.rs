@@ -362,7 +362,9 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::MessageApplied { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),
         Event::RegionRemoved { region, first } => format!("{name} {region} first={first}"),
-        Event::DrainCanceled | Event::JoinCompleted => format!("{name} here"),
+        Event::DrainCanceled | Event::JoinCompleted | Event::UpgradeCompleted => {
+            format!("{name} here")
+        }
         Event::LogLossRecorded { others } => {
             let others: Vec<_> = others.iter().map(ToString::to_string).collect();
             format!("{name} {}", others.join(" "))
@@ -627,6 +629,7 @@ variant_names!(
         LogLossRecorded,
         IdentityMerged,
         JoinCompleted,
+        UpgradeCompleted,
         IdentitiesAwaited,
         IdentityStaged,
         StagedIdentitiesDiscarded,
