@@ -31,6 +31,8 @@ pub(crate) enum TestFailure {
     Safe,
     /// An error has reached the test, but the application had caught an earlier one and returned.
     LaterError,
+    /// A child process has failed, which the test had started this long after its own start.
+    ChildFailed { started_ms: u64 },
     /// The test expected an HTTP status of success, and got one of an error.
     ErrorStatus,
     /// The test has either detected harm, or merely expects success.
@@ -43,17 +45,32 @@ pub(crate) struct ReportedTest {
     name: String,
     /// The positions of the test's calls.
     pub(crate) calls: Range<usize>,
+    started_at: Duration,
     pub(crate) ended_at: Duration,
     pub(crate) invariants: usize,
     pub(crate) failures: Vec<TestFailure>,
+}
+
+impl ReportedTest {
+    /// Returns whether the error that has failed the test arose only after the test had got past a call at this time.
+    pub(crate) fn has_continued_after(&self, call_at: Duration) -> bool {
+        let into_test = call_at.saturating_sub(self.started_at);
+        self.failures.iter().any(|failure| match failure {
+            TestFailure::ChildFailed { started_ms } => {
+                into_test < Duration::from_millis(*started_ms)
+            }
+            other => *other == TestFailure::LaterError,
+        })
+    }
 }
 
 /// The tests of one run.
 #[derive(Default, Clone)]
 pub(crate) struct TestReports {
     ended: Vec<ReportedTest>,
-    /// The number of tests that are running, the position of their first call, and the invariants of their subtests.
+    /// The number of tests that are running, their start and first call, and the invariants of their subtests.
     running: usize,
+    started_at: Duration,
     first_call: usize,
     invariants: usize,
     /// The failures of running tests, and all those of a package that does not report when its tests start and end.
@@ -64,7 +81,7 @@ impl TestReports {
     /// Records an event that happened at the time `now`, after this many calls.
     pub(crate) fn record(&mut self, event: TestEvent, calls: usize, now: Duration) {
         if self.running == 0 {
-            (self.first_call, self.invariants) = (calls, 0);
+            (self.started_at, self.first_call, self.invariants) = (now, calls, 0);
         }
         let TestEvent::End { name, invariants } = event else {
             self.running += 1;
@@ -76,6 +93,7 @@ impl TestReports {
             self.ended.push(ReportedTest {
                 name,
                 calls: self.first_call..calls,
+                started_at: self.started_at,
                 ended_at: now,
                 invariants: self.invariants,
                 failures: std::mem::take(&mut self.failures),

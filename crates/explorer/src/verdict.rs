@@ -18,7 +18,7 @@ use crate::pattern::any_matches;
 use crate::plan::{PlannedCall, PlannedCase};
 use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
-use crate::test_reports::{TestFailure, TestReports};
+use crate::test_reports::TestReports;
 
 /// A command that repeats one request this often before the timeout has no limit on its retries, and no backoff.
 const ENDLESS_ATTEMPTS: usize = 40;
@@ -94,7 +94,7 @@ impl VerdictRules<'_> {
     fn is_unclear(&self, run: &CommandRun, case: &PlannedCase, faulted: usize) -> bool {
         let (tests, has_check) = (&run.observations.tests, self.options.check.is_some());
         let has_continued = match tests.test_of(faulted) {
-            Some(test) => test.failures.contains(&TestFailure::LaterError),
+            Some(test) => test.has_continued_after(run.observations.calls[faulted].exchange.at),
             // Without a test package, a check is the only way to declare that a failed assertion is acceptable.
             None => !run.succeeded() && !has_check && has_failed_assertion(run),
         };
