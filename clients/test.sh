@@ -12,7 +12,7 @@ tools=${CARGO_TARGET_DIR:-$PWD/../target}/clients
 
 orders=${1:-}
 mkdir -p "$tools"
-cp controls-seed.yaml "$tools"
+cp app-stack.yaml controls-seed.yaml "$tools"
 
 skip() {
   printf '%s\tthe %s package\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"

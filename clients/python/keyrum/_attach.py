@@ -6,9 +6,10 @@ import http.client
 import os
 import threading
 import time
+from collections.abc import Mapping
 from pathlib import Path
 
-from ._control import ControlApi
+from ._control import ControlApi, ControlError
 from ._process import read_ready_file
 from ._program import KeyrumError
 from ._scope import Scope
@@ -16,11 +17,32 @@ from ._types import Facts
 
 READY_FILE_VARIABLE = "KEYRUM_EXPLORE_READY_FILE"
 
+# The attribute that marks an exception which has left a `may_fail` block.
+ACCEPTABLE = "_keyrum_acceptable"
+
 
 def explorer_facts() -> Facts | None:
     """Return the addresses of the explorer's cluster, or None if this process does not run under the explorer."""
     path = os.environ.get(READY_FILE_VARIABLE)
     return read_ready_file(Path(path)) if path else None
+
+
+def notify_explorer(route: str, body: Mapping[str, object] | None = None) -> None:
+    """Send a report to the explorer, if this process runs under it."""
+    try:
+        if explorer := explorer_facts():
+            ControlApi(explorer["endpoint"]).request("POST", f"explore/{route}", body)
+    except ControlError:
+        # An older `keyrum` binary lacks some routes and kinds, and takes a failure without a report as safe.
+        if body and body.get("kind") not in (None, "safe", "unclear"):
+            notify_explorer(route, {"kind": "unclear"})
+
+
+def accept_failure(error: BaseException | None) -> None:
+    """Declare an exception acceptable. The explorer learns of it at once, because the test may catch it and pass."""
+    if error is not None:
+        vars(error)[ACCEPTABLE] = True
+        notify_explorer("failure", {"kind": "safe"})
 
 
 def require_enforcement(control: ControlApi) -> None:

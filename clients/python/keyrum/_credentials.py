@@ -4,43 +4,79 @@ A client's own credentials are never refreshed for the cluster: a session from t
 that later calls AWS, and the cluster rejects the session after a reset. Each refreshable credentials object instead
 gets a substitute, which starts empty and lasts until the next reset. The STS clients that fetch a substitute are
 redirected like any other client.
+
+A client that has only the default credentials follows the environment, in which a test may select a role or a profile.
 """
 
 from __future__ import annotations
 
 import copy
 import inspect
+import os
 from typing import Any
 
+from ._environment import DefaultIdentity, identity_variables, selects_identity
 from ._program import KeyrumError
+from ._roles import AMBIENT_METHODS, CONFIGURED_METHODS, SIGN_IN_METHODS
 from .cluster import Cluster
-
-# botocore's names for the sources of credentials that call an AWS service which Keyrum does not emulate.
-SIGN_IN_METHODS = ("sso", "login")
-
-# The sources that supply the credentials of the machine or of the developer, rather than those of a named role.
-AMBIENT_METHODS = (*SIGN_IN_METHODS, "container-role", "custom-process", "env", "iam-role")
 
 
 class ClusterCredentials:
     """The substitutes for the credentials of the clients that use a cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, default: DefaultIdentity) -> None:
+        self._default = default
+        self._selected: dict[object, Any] = {}
         self._cluster = cluster
         self._substitutes: dict[tuple[Any, int], Any] = {}
 
     def for_client(self, client: Any, endpoint: str) -> Any:
         """Return the credentials for a botocore or aiobotocore client's request to the cluster's `endpoint`."""
         own = client._request_signer._credentials
+        if self._cluster._roles.replaces(own):
+            # The role's session is supplied when the request is signed.
+            return None
+        is_async = inspect.iscoroutinefunction(client._make_request)
         # A client that was created for the cluster may have a source that the test has set up.
         unusable = SIGN_IN_METHODS if client.meta._endpoint_url == endpoint else AMBIENT_METHODS
+        if not self._follows_environment(own, unusable):
+            return self._usable(own, unusable, is_async=is_async)
+        selected = self._usable(self._from_environment(), SIGN_IN_METHODS, is_async=False).get_frozen_credentials()
+        return _classes(is_async=is_async)[0](selected.access_key, selected.secret_key, selected.token)
+
+    def _follows_environment(self, own: Any, unusable: tuple[str, ...]) -> bool:
+        if own is None or _method(own) in unusable:
+            return self._default.is_replaced()
+        if _method(own) or own.method not in CONFIGURED_METHODS:
+            return False
+        cluster, key = self._cluster, own.access_key
+        # The client may have read a session that belongs to an earlier scope or test.
+        if key in cluster._roles.issued or cluster._issued.get(key, cluster._generation) != cluster._generation:
+            return True
+        is_default = self._default.has_key(key) if own.method == "env" else key == self._default.profile_key
+        return is_default and self._default.is_replaced()
+
+    def _from_environment(self) -> Any:
+        """Return the credentials that a new client would get, without querying instance metadata."""
+        from botocore.session import Session
+
+        key = os.environ.get("AWS_ACCESS_KEY_ID")
+        identity = (key, identity_variables(os.environ))
+        if identity not in self._selected:
+            session = Session()
+            # This fails for a profile that does not exist.
+            session.get_scoped_config()
+            self._selected[identity] = session.get_credentials() if key or selects_identity(os.environ) else None
+        return self._selected[identity]
+
+    def _usable(self, own: Any, unusable: tuple[str, ...], *, is_async: bool) -> Any:
         if _method(own) in unusable and self._cluster._enforces_iam:
             raise KeyrumError(
                 f"the cluster enforces IAM, but cannot tell which identity the client's {own.method!r} credentials "
-                "belong to. Select a profile with role_arn or static access keys, or set AWS_ACCESS_KEY_ID and "
+                "belong to. Call as_role, select a profile with role_arn or access keys, or set AWS_ACCESS_KEY_ID and "
                 "AWS_SECRET_ACCESS_KEY to `test` to act as the root user"
             )
-        return self._substitute(own, unusable, is_async=inspect.iscoroutinefunction(client._make_request))
+        return self._substitute(own, unusable, is_async=is_async)
 
     def _substitute(self, own: Any, unusable: tuple[str, ...], *, is_async: bool) -> Any:
         static, deferred = _classes(is_async=is_async)

@@ -12,6 +12,8 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from ._types import Credentials
+
 # Variables and profile settings that each select a source of credentials.
 CREDENTIAL_VARIABLES = (
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -44,7 +46,7 @@ def endpoint_variables(endpoint: str) -> dict[str, str]:
     is_elsewhere = has_iam_endpoint() or "moto" in sys.modules or importlib.util.find_spec("moto")
     services = ["KMS", "STS"] if is_elsewhere else ["KMS", "STS", "IAM"]
     # Unlike an unset variable, `false` also overrides the setting in a profile.
-    profile = _profile()
+    profile = profile_settings()
     conflicts = [name for name in CONFLICTING_SETTINGS if f"AWS_{name.upper()}" in os.environ or name in profile]
     return {
         **{f"AWS_ENDPOINT_URL_{service}": endpoint for service in services},
@@ -56,7 +58,7 @@ def has_iam_endpoint() -> bool:
     """Return whether the user has configured an endpoint for IAM, such as an emulator whose services need roles."""
     if url := os.environ.get("AWS_ENDPOINT_URL_IAM") or os.environ.get("AWS_ENDPOINT_URL"):
         return url not in _own_endpoints
-    return not _profile().keys().isdisjoint(["endpoint_url", "services"])
+    return not profile_settings().keys().isdisjoint(["endpoint_url", "services"])
 
 
 def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
@@ -66,7 +68,7 @@ def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
         # A client can select another profile, which has this setting.
         "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
     }
-    profile = _profile()
+    profile = profile_settings()
     if not (os.environ.get("AWS_DEFAULT_REGION") or profile.get("region")):
         # boto3 reads only AWS_DEFAULT_REGION, and most other SDKs read only AWS_REGION.
         variables["AWS_REGION"] = variables["AWS_DEFAULT_REGION"] = os.environ.get("AWS_REGION") or region
@@ -79,15 +81,52 @@ def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
 
 def selects_identity(environment: Mapping[str, str]) -> bool:
     """Return whether an environment or its profile has a source of credentials, apart from access key variables."""
-    profile = _profile(environment)
+    profile = profile_settings(environment)
     return any(map(environment.get, CREDENTIAL_VARIABLES)) or any(map(profile.get, CREDENTIAL_SETTINGS))
 
 
-def identity_variables(environment: Mapping[str, str]) -> list[str | None]:
-    """Return the values of the variables with which a test can select an identity."""
-    return [
-        environment.get(name) for name in ("AWS_DEFAULT_PROFILE", "AWS_PROFILE", "AWS_ROLE_ARN", *CREDENTIAL_VARIABLES)
-    ]
+def identity_variables(environment: Mapping[str, str]) -> tuple[str | None, ...]:
+    """Return the values of the variables with which a test can select an identity, apart from access keys."""
+    names = ("AWS_DEFAULT_PROFILE", "AWS_PROFILE", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_ROLE_ARN")
+    return tuple(environment.get(name) for name in (*names, *CREDENTIAL_VARIABLES))
+
+
+def session_variables(session: Credentials) -> dict[str, str]:
+    """Return the variables that hold a role session."""
+    return {
+        "AWS_ACCESS_KEY_ID": session["AccessKeyId"],
+        "AWS_SECRET_ACCESS_KEY": session["SecretAccessKey"],
+        "AWS_SESSION_TOKEN": session["SessionToken"],
+    }
+
+
+class DefaultIdentity:
+    """The identity in the environment before any test has selected one.
+
+    `prefers_role` lets a role in the initial profile take precedence over made-up keys, such as the explorer's.
+    """
+
+    def __init__(self, *, prefers_role: bool) -> None:
+        key, profile = os.environ.get("AWS_ACCESS_KEY_ID") or "", profile_settings()
+        # Clients may have been created before a module selected that profile.
+        has_role = "role_arn" in profile and (not key or (prefers_role and not key.startswith(("AKIA", "ASIA"))))
+        self._variables = None if has_role else identity_variables(os.environ)
+        self._keys = {key, ROOT_KEYS["AWS_ACCESS_KEY_ID"]} - {""}
+        self.profile_key = profile.get("aws_access_key_id")
+
+    def has_key(self, key: str | None) -> bool:
+        """Return whether an access key ID from the environment is a default one."""
+        return key in self._keys
+
+    def is_replaced(self) -> bool:
+        """Return whether the environment now selects another identity."""
+        key = os.environ.get("AWS_ACCESS_KEY_ID")
+        return bool(key and not self.has_key(key)) or identity_variables(os.environ) != self._variables
+
+    def hides_selection(self, environment: Mapping[str, str] = os.environ) -> bool:
+        """Return whether default keys in an environment would take precedence over a selected profile or role."""
+        is_changed = identity_variables(environment) != self._variables
+        return is_changed and self.has_key(environment.get("AWS_ACCESS_KEY_ID")) and selects_identity(environment)
 
 
 def configured_endpoints() -> set[str]:
@@ -142,7 +181,7 @@ def _set(name: str, value: str | None) -> None:
         os.environ[name] = value
 
 
-def _profile(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+def profile_settings(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the settings of the selected profile, from the shared config and credentials files."""
     name = environment.get("AWS_DEFAULT_PROFILE") or environment.get("AWS_PROFILE") or "default"
     settings: dict[str, str] = {}

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import re
 import subprocess
 import tempfile
 import uuid
@@ -38,12 +40,16 @@ SINGLE_FLAGS = (
     "--timeout",
 )
 
-# The explorer's own advice for an `unclear` case does not help a test that already has an invariant.
+# The fixture applies these flags itself, also in a rerun.
+ROLE_FLAGS = ("--role", "--role-source-arn")
+
 UNCLEAR_REMEDY = (
-    "State each invariant before the test's first KMS call. An invariant excuses only an assertion that plainly "
-    "expects success, such as `status == 200`, so move every other check into an invariant: one with a negation, "
-    "a helper, or a check in `finally` or a teardown. If the failure is harmless, accept the case."
+    "State each invariant before the test's first KMS call. Put an assertion that only expects success under "
+    "`with keyrum_cluster.may_fail():`, and move every other check into an invariant."
 )
+
+# How often to look for new lines of the explorer's progress, in seconds.
+PROGRESS_INTERVAL = 0.2
 
 Status = Literal["passed", "failed", "inconclusive", "no-calls", "skipped"]
 STATUS_BY_EXIT_CODE: Mapping[int, Status] = {0: "passed", 1: "failed", 3: "inconclusive"}
@@ -67,7 +73,7 @@ class Exploration:
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
     """Return the explorer arguments that configure its cluster like `keyrum dev` with these flags."""
     arguments = []
-    for name in (*SHARED_FLAGS, *OMITTED_FLAGS):
+    for name in (*SHARED_FLAGS, *OMITTED_FLAGS, *ROLE_FLAGS):
         value, dev_flags = _flags.extract(dev_flags, name)
         if value is not None and name in SHARED_FLAGS:
             arguments.append(f"{name}={value}")
@@ -75,7 +81,11 @@ def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
 
 
 def explore(
-    arguments: Sequence[str], command: Sequence[str], directory: Path, is_shared: Callable[[str], bool]
+    arguments: Sequence[str],
+    command: Sequence[str],
+    directory: Path,
+    is_shared: Callable[[str], bool],
+    show_progress: Callable[[str], None],
 ) -> Exploration:
     """Explore a command that runs in `directory`. If `arguments` repeats a single-valued flag, the last value wins.
 
@@ -88,7 +98,9 @@ def explore(
     result_file = Path(tempfile.gettempdir(), f"keyrum-{uuid.uuid4()}.json")
     explorer = [str(Path(find_program()).absolute()), "lab", "explore", "--until-stdin-closes"]
     try:
-        code, output, errors = _run([*explorer, f"--json-file={result_file}", *arguments, "--", *command], directory)
+        code, output, errors = _run(
+            [*explorer, f"--json-file={result_file}", *arguments, "--", *command], directory, show_progress
+        )
         if code not in STATUS_BY_EXIT_CODE or not result_file.exists():
             raise KeyrumError(f"keyrum lab explore exited with status {code}:\n{output}{errors}")
         result = json.loads(result_file.read_text())
@@ -124,7 +136,7 @@ def _is_about_shared(reason: str, selectors: Mapping[str, bool], is_shared: Call
     return selector in selectors and is_shared(selector)
 
 
-def _run(command: Sequence[str], directory: Path) -> tuple[int, str, str]:
+def _run(command: Sequence[str], directory: Path, show_progress: Callable[[str], None]) -> tuple[int, str, str]:
     """Run the explorer, and return its exit code, standard output and standard error."""
     omitted = {_flags.variable(name) for name in (*OMITTED_FLAGS, *OMITTED_SWITCHES)}
     # With these variables, a rerun would act as an xdist worker, or add to the parent's coverage data.
@@ -138,7 +150,15 @@ def _run(command: Sequence[str], directory: Path) -> tuple[int, str, str]:
             command, cwd=directory, env=environment, stdin=subprocess.PIPE, stdout=output, stderr=errors
         )
         try:
-            code = process.wait()
+            offset = 0
+            while (code := process.poll()) is None:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    process.wait(PROGRESS_INTERVAL)
+                # A positional read leaves the file offset, at which the explorer writes, unchanged.
+                lines = os.pread(errors.fileno(), os.fstat(errors.fileno()).st_size, offset).rpartition(b"\n")[0]
+                offset += len(lines)
+                for progress in re.findall(rb"^keyrum: (\d+ of \d+ cases .*)", lines, re.MULTILINE):
+                    show_progress(progress.decode(errors="replace"))
         finally:
             _process.stop(process)
         output.seek(0)

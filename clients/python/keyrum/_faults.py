@@ -25,6 +25,18 @@ class InjectedFaults:
 
     def __init__(self) -> None:
         self._latest: dict[int, FaultScope] = {}
+        # The cluster's warnings wait until their faults end, because the test may still create the key or alias.
+        self._pending: dict[int, tuple[ControlApi, str]] = {}
+
+    def take_warnings(self) -> str:
+        """Return the pending warnings of the faults that have had no effect, before all faults end."""
+        pending, self._pending = self._pending, {}
+        warnings = []
+        # A cluster that has stopped has no faults.
+        with contextlib.suppress(KeyrumError):
+            for number, (control, reason) in pending.items():
+                warnings.append(_unmatched(_parts(control, number), reason))
+        return "\n".join(filter(None, warnings))
 
     def scope(
         self, control: ControlApi, injected: Mapping[str, Any], kind: str | None = None, *, must_match: bool = False
@@ -37,14 +49,14 @@ class InjectedFaults:
         number = injected["number"]
 
         def clear(error: BaseException | None) -> None:
-            listed = control.request("GET", "faults")["faults"] if kind or error else []
-            own = [fault for fault in listed if fault["number"] == number and kind in (None, fault["fault"])]
+            _, reason = self._pending.pop(number, (control, "check its filters" if must_match else ""))
+            own = _parts(control, number, kind) if kind or error or reason else []
             if error is not None:
                 vars(error).setdefault(CLEARED_FAULTS, []).extend(own)
             if own or not kind:
                 _clear(control, number)
-            if must_match and error is None and own and not any(fault["effect_count"] for fault in own):
-                warn(f"fault {number} ({own[0]['description']}) has affected no request: check its filters")
+            if reason and error is None:
+                warn(_unmatched(own, reason))
 
         def end(error: BaseException | None) -> None:
             if self._latest[number] is scope:
@@ -53,8 +65,21 @@ class InjectedFaults:
                     clear(error)
 
         scope = self._latest[number] = FaultScope(number, end)
-        warn(injected.get("warning"))
+        self._pending.pop(number, None)
+        if warning := injected.get("warning"):
+            self._pending[number] = (control, warning)
         return scope
+
+
+def _parts(control: ControlApi, number: int, kind: str | None = None) -> list[ActiveFault]:
+    listed = control.request("GET", "faults")["faults"]
+    return [fault for fault in listed if fault["number"] == number and kind in (None, fault["fault"])]
+
+
+def _unmatched(parts: list[ActiveFault], reason: str) -> str | None:
+    if not parts or any(part["effect_count"] for part in parts):
+        return None
+    return f"fault {parts[0]['number']} ({parts[0]['description']}) has affected no request: {reason}"
 
 
 def _clear(control: ControlApi, number: int) -> None:

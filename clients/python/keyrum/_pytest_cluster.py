@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
-import os
 from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any
@@ -19,16 +18,18 @@ import pytest
 from ._attach import explorer_facts
 from ._credentials import ClusterCredentials
 from ._environment import (
+    DefaultIdentity,
     Override,
     client_variables,
     configured_endpoints,
     has_iam_endpoint,
-    identity_variables,
     isolated_default_session,
 )
+from ._flags import ENFORCE_IAM
 from ._program import KeyrumError
 from ._pytest_settings import USED, dev_flags, first_region, item_settings, uses_cluster, xdist_worker
 from ._redirect import default_region, is_aws, is_moto_active, prefer_selected_identity, redirect_clients
+from ._roles import Selection
 from ._types import Snapshot
 from .cluster import Cluster
 
@@ -57,7 +58,8 @@ class ClusterPlugin:
         self._running: SharedFixture | None = None
         # Whether a test has used the cluster since the last set-up of a shared fixture.
         self._has_test_changes = False
-        self._initial_identity = identity_variables(os.environ)
+        # The roles that last beyond a test, because a fixture with a wider scope has selected them.
+        self._shared_roles: list[Selection] = []
         self._item: Any = None
         self._is_redirecting = False
         self._is_prepared = False
@@ -72,6 +74,11 @@ class ClusterPlugin:
             self._set_environment(self._after_test)
         self._has_environment = self._is_prepared
         return cluster
+
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        """Read the default identity before any fixture can change it."""
+        if any(map(uses_cluster, session.items)):
+            _ = self._default_identity
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, object, None]:
@@ -95,6 +102,7 @@ class ClusterPlugin:
         """Restore the environment after all fixtures, which may still call KMS or undo their own changes to it."""
         yield
         self._after_test.close()
+        self._end_roles(self._own_roles())
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, object, None]:
@@ -102,15 +110,20 @@ class ClusterPlugin:
         fixture = None if fixturedef.scope == "function" else SharedFixture(fixturedef, request)
         outer, self._running = self._running, fixture or self._running
         teardown = contextlib.ExitStack()
-        if fixture and self._is_redirecting:
+        if fixture:
             # Finalizers run in reverse order, so this one follows the fixture's own.
             request.addfinalizer(teardown.close)
+        earlier_roles = self._own_roles()
         if any(shared.definition.argname in fixturedef.argnames for shared in self._shared):
             # If this fails, `pytest_runtest_call` tries again and reports the error.
             with contextlib.suppress(KeyrumError):
                 self.use()
         yield
         self._running = outer
+        if fixture:
+            roles = [role for role in self._own_roles() if role not in earlier_roles]
+            self._shared_roles += roles
+            teardown.callback(self._end_roles, roles)
         if fixture and fixture in self._shared:
             self._save(fixture)
             environment = item_settings(self._item).environment
@@ -126,6 +139,19 @@ class ClusterPlugin:
     def _cluster(self) -> Cluster:
         setting = self._config.getini
         return Cluster(setting("keyrum_regions"), int(setting("keyrum_nodes")), flags=dev_flags(self._config))
+
+    @functools.cached_property
+    def _default_identity(self) -> DefaultIdentity:
+        return DefaultIdentity(prefers_role=ENFORCE_IAM in dev_flags(self._config) or bool(explorer_facts()))
+
+    def _own_roles(self) -> list[Selection]:
+        """Return the roles that the running test or fixture has selected. The first selection is that of the flags."""
+        selections = self._cluster._roles.selections[1:] if self._endpoints else []
+        return [role for role in selections if role not in self._shared_roles]
+
+    def _end_roles(self, roles: list[Selection]) -> None:
+        if roles:
+            self._cluster._roles.remove(roles)
 
     def _prepare(self, *, isolated: bool = False) -> Cluster:
         """Load the state that the running shared fixture or test starts from, unless that is already done."""
@@ -225,18 +251,20 @@ class ClusterPlugin:
                 return url in self._endpoints or (is_aws(url) and not keeps_iam and not is_moto_active())
             return url in self._endpoints or is_aws(url) or url in configured
 
+        credentials = ClusterCredentials(self._cluster, self._default_identity)
         stack.enter_context(default_region(first_region(self._config)))
-        stack.enter_context(redirect_clients(endpoint, is_replaced, ClusterCredentials(self._cluster)))
+        stack.enter_context(redirect_clients(endpoint, is_replaced, credentials))
 
     def _set_environment(self, stack: contextlib.ExitStack) -> None:
         if self._cluster.is_running:
+            roles = self._cluster._roles
+            # The role's variables go on top of the others.
+            roles.withdraw()
             variables = client_variables(self._endpoint(), self._cluster.regions[0])
             stack.callback(Override(variables).undo)
-            if "AWS_ACCESS_KEY_ID" in variables:
-                stack.enter_context(prefer_selected_identity())
-            elif explorer_facts():
-                # The explorer has supplied the same keys.
-                stack.enter_context(prefer_selected_identity(self._initial_identity))
+            roles.export()
+            stack.callback(roles.withdraw)
+            stack.enter_context(prefer_selected_identity(self._default_identity))
             stack.enter_context(isolated_default_session())
 
     def _endpoint(self) -> str:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import re
+import sys
 import time
 from collections import Counter
 from typing import TYPE_CHECKING
@@ -147,9 +149,21 @@ def _explore(item: pytest.Item) -> Exploration:
         if reports := config.getoption("keyrum_explore_reports"):
             (directory / reports).mkdir(parents=True, exist_ok=True)
             arguments.append(f"--output={directory / reports / _report_name(item.nodeid)}")
-        return explore(arguments, rerun_command(item), directory, lambda selector: _is_shared(item, selector))
+        is_shared, show_progress = functools.partial(_is_shared, item), functools.partial(_show_progress, item)
+        return explore(arguments, rerun_command(item), directory, is_shared, show_progress)
     except (KeyrumError, OSError) as error:
         return Exploration("inconclusive", "the explorer could not run", str(error))
+
+
+def _show_progress(item: pytest.Item, progress: str) -> None:
+    line = f"keyrum explore: {item.nodeid}: {progress}"
+    # An xdist worker has no terminal, but shares the controller's standard error.
+    if xdist_worker(item.config):
+        print(line, file=sys.stderr, flush=True)
+    elif terminal := item.config.pluginmanager.get_plugin("terminalreporter"):
+        terminal.ensure_newline()
+        terminal.write_line(f"\n{line}" if item.config.get_terminal_writer().width_of_current_line else line)
+        terminal.flush()
 
 
 def _report_name(nodeid: str) -> str:

@@ -18,11 +18,11 @@ import re
 import subprocess
 import sys
 import urllib.parse
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any, Callable
 
 from ._credentials import ClusterCredentials
-from ._environment import ROOT_KEYS, Override, identity_variables, selects_identity
+from ._environment import ROOT_KEYS, DefaultIdentity, Override
 
 SERVICES = ("kms", "sts", "iam")
 
@@ -129,15 +129,9 @@ def redirect_clients(
 
 
 @contextlib.contextmanager
-def prefer_selected_identity(initial: list[str | None] | None = None) -> Iterator[None]:
-    """Let a profile or role that a test selects take precedence over `ROOT_KEYS`, also in child processes.
-
-    `initial` holds `identity_variables` that are not the test's choice.
-    """
-
-    def is_overridden(environment: Mapping[str, str] = os.environ) -> bool:
-        has_root_keys = all(environment.get(name) == value for name, value in ROOT_KEYS.items())
-        return has_root_keys and identity_variables(environment) != initial and selects_identity(environment)
+def prefer_selected_identity(default: DefaultIdentity) -> Iterator[None]:
+    """Let a profile or role that a test selects take precedence over the default keys, also in child processes."""
+    is_overridden = default.hides_selection
 
     def without_root_keys(start: Callable[..., Any]) -> Callable[..., Any]:
         def start_child(*arguments: Any, **keywords: Any) -> Any:
@@ -163,14 +157,17 @@ def prefer_selected_identity(initial: list[str | None] | None = None) -> Iterato
 
 @contextlib.contextmanager
 def _bypass_default_session(is_overridden: Callable[[], bool]) -> Iterator[None]:
-    """Make `boto3.client` use a new session while `is_overridden()`, if the default one has cached the keys."""
+    """Make `boto3.client` use a new session if the default one has cached keys that no longer apply."""
     import boto3
 
     default_session = boto3._get_default_session
 
     def current_session() -> Any:
         session = default_session()
-        is_stale = getattr(session._session._credentials, "method", None) == "env" and is_overridden()
+        cached = session._session._credentials
+        is_stale = getattr(cached, "method", None) == "env" and (
+            is_overridden() or cached.access_key != os.environ.get("AWS_ACCESS_KEY_ID", cached.access_key)
+        )
         return boto3.Session(region_name=session.region_name) if is_stale else session
 
     with _patched(boto3, "_get_default_session", current_session):

@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
 from . import _flags
-from ._attach import explorer_facts, require_enforcement, setup_calls
+from ._attach import accept_failure, explorer_facts, require_enforcement, setup_calls
 from ._control import ControlApi, ControlError
-from ._environment import endpoint_variables
+from ._environment import endpoint_variables, session_variables
 from ._faults import InjectedFaults
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
+from ._roles import Roles, Selection
 from ._scope import FaultScope, Scope
 from ._types import ActiveFault, Call, Credentials, Facts, Node, Nodes, Snapshot, Step
 
@@ -59,11 +60,16 @@ class Cluster:
         regions: Region names, by default us-east-1 and eu-west-1. Unsigned requests go to the first Region.
         nodes: the number of nodes in each Region. A Region of three nodes stays available when one is killed.
         enforce_iam: reject unknown roles, principals and access keys, instead of treating them as the root user.
-        flags: additional flags for `keyrum dev`, such as `["--seed-file", "seed.yaml"]`.
+        flags: additional flags for `keyrum dev`, such as `["--seed-file", "seed.yaml"]`. `--role` has the
+            effect of `as_role`.
         program: the path of the `keyrum` binary. By default, KEYRUM_BIN, this package's copy and PATH are tried.
         start_limit: the startup timeout, in seconds.
         """
         flags = _flags.with_enforcement(flags, enforce_iam)
+        role = Selection(_flags.setting(flags, "--role"), _flags.setting(flags, "--role-source-arn"))
+        if role.role:
+            flags = _flags.extract(_flags.extract(flags, "--role")[1], "--role-source-arn")[1]
+        self._roles = Roles(self.create_session, role)
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
         self._program = program
         self._start_limit = start_limit
@@ -73,6 +79,8 @@ class Cluster:
         self._session: Any = None
         # Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued.
         self._generation = 0
+        # The generation in which each access key of `create_session` was issued.
+        self._issued: dict[str, int] = {}
         self._faults = InjectedFaults()
 
     def __enter__(self) -> Cluster:
@@ -94,25 +102,29 @@ class Cluster:
         self.stop()
         certificate = _flags.setting(self._flags, "--tls-cert")
         self._certificate = Path(certificate).absolute() if certificate else None
-        self._generation += 1
         facts = explorer_facts()
         if facts and self._enforces_iam:
             require_enforcement(ControlApi(facts["endpoint"]))
         self._facts = facts
-        if self._facts is None:
-            self._process = DevProcess(find_program(self._program), self._flags)
-            try:
+        try:
+            if self._facts is None:
+                self._process = DevProcess(find_program(self._program), self._flags)
                 self._facts = self._process.wait_until_ready(self._start_limit)
-            except BaseException:
-                self.stop()
-                raise
+            self._expire_sessions()
+            self._roles.session()
+        except BaseException:
+            self.stop()
+            raise
         return self
 
     def stop(self) -> None:
         """Stop the cluster. Its data is deleted unless `flags` includes `--data`."""
+        warnings = self._faults.take_warnings()
+        self._roles.expire(None)
         process, self._process, self._facts = self._process, None, None
         if process is not None:
             process.stop()
+        warn(warnings)
 
     @property
     def is_running(self) -> bool:
@@ -146,9 +158,20 @@ class Cluster:
             "AWS_DEFAULT_REGION": self.regions[0],
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
+            **self._roles.variables(),
             # A node's directory is DATA/REGION/node-ID.
             "KEYRUM_DATA": str(Path(node["data"]).parent.parent),
         }
+
+    def as_role(self, role: str | None, source_arn: str | None = None) -> Scope:
+        """Run as a role, in a `with` block or until the pytest test or fixture that calls this method has ended.
+
+        The role applies to all boto3 and aiobotocore clients that call this cluster, and to new child processes, also
+        after a reset. A client keeps only a session that the code has given it, as with `client(role=...)`.
+
+        role: see `create_session`. With None, the clients have their own credentials again.
+        """
+        return self._roles.select(role, source_arn)
 
     def create_session(self, role: str, source_arn: str | None = None) -> Credentials:
         """Return a session of a role, as the AWS service that the role trusts would get it.
@@ -158,17 +181,13 @@ class Cluster:
         """
         flags = [] if source_arn is None else [f"--source-arn={source_arn}"]
         printed = self.command("identity", "create-session", "--json", *flags, "--", role)
-        return cast("Credentials", json.loads(printed)["Credentials"])
+        session: Credentials = json.loads(printed)["Credentials"]
+        self._issued[session["AccessKeyId"]] = self._generation
+        return session
 
     def environment_of(self, role: str, source_arn: str | None = None) -> Mapping[str, str]:
         """Return `environment` with the credentials of a new session of a role. See `create_session`."""
-        session = self.create_session(role, source_arn)
-        return {
-            **self.environment,
-            "AWS_ACCESS_KEY_ID": session["AccessKeyId"],
-            "AWS_SECRET_ACCESS_KEY": session["SecretAccessKey"],
-            "AWS_SESSION_TOKEN": session["SessionToken"],
-        }
+        return {**self.environment, **session_variables(self.create_session(role, source_arn))}
 
     def client(
         self,
@@ -299,14 +318,19 @@ class Cluster:
         return self._inject_by_command("answer", how, *names, *listed, *flags, must_match=has_filter)
 
     def outage(
-        self, region: str, mode: Literal["unavailable", "503", "refused", "hanging"] = "unavailable"
+        self,
+        region: str,
+        mode: Literal["unavailable", "503", "refused", "hanging"] = "unavailable",
+        *,
+        kms_only: bool | None = None,
     ) -> FaultScope:
         """Take a Region down, for clients and for the other Regions.
 
         mode: `unavailable` or `503` responds with HTTP status 503, `refused` resets the connection, and `hanging`
             sends no response.
+        kms_only: keep STS and IAM up. By default they fail too, unless KEYRUM_OUTAGE_KMS_ONLY is 1.
         """
-        return self._inject(fault="outage", region=region, mode=mode)
+        return self._inject(fault="outage", region=region, mode=mode, kms_only=kms_only)
 
     def lag(self, region: str | None = None) -> FaultScope:
         """Keep new writes invisible, in one Region or in all Regions.
@@ -355,21 +379,25 @@ class Cluster:
 
     def heal(self) -> None:
         """Clear all injected faults, restart killed nodes and resume paused nodes."""
+        warnings = self._faults.take_warnings()
         self._control.request("DELETE", "faults")
+        warn(warnings)
 
     def reset(self) -> None:
         """Restore the cluster's initial state: delete all keys, clear all faults and start all nodes."""
+        warnings = self._faults.take_warnings()
         deadline = time.monotonic() + self._start_limit
         while True:
             try:
                 self._control.request("POST", "reset")
-                self._generation += 1
-                return
+                break
             except ControlError as error:
                 # Retry while another reset is in progress.
                 if error.status != http.client.CONFLICT or time.monotonic() > deadline:
                     raise KeyrumError(f"failed to reset the cluster: {error}") from None
             time.sleep(POLL_INTERVAL)
+        self._expire_sessions()
+        warn(warnings)
 
     def snapshot(self) -> Snapshot:
         """Save the state of all Regions, and return a handle that is valid until `discard` or `stop`."""
@@ -377,8 +405,10 @@ class Cluster:
 
     def restore(self, snapshot: Snapshot) -> None:
         """Return to a saved state, and clear all faults and recorded calls. A snapshot can be restored repeatedly."""
+        warnings = self._faults.take_warnings()
         self._control.request("POST", f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
-        self._generation += 1
+        self._expire_sessions()
+        warn(warnings)
 
     def discard(self, snapshot: Snapshot) -> None:
         """Delete a snapshot."""
@@ -390,6 +420,13 @@ class Cluster:
         The block covers the calls of all threads and processes. It has no effect outside `keyrum lab explore`.
         """
         return setup_calls(self._control) if self._is_attached else Scope(lambda _: None)
+
+    def may_fail(self) -> Scope:
+        """Declare that a `with` block may fail while KMS is failing, such as an assertion that a response is a success.
+
+        The exception still fails the test. Under a lasting fault, `keyrum lab explore` counts that failure as safe.
+        """
+        return Scope(accept_failure)
 
     def wait_for(self, condition: Callable[[], T], within: float = 10) -> T:
         """Poll `condition` until it returns a true value, and return that value. Time out after `within` seconds.
@@ -427,11 +464,15 @@ class Cluster:
     def _control(self) -> ControlApi:
         return ControlApi(self.endpoint, self._start_limit, self._certificate)
 
+    def _expire_sessions(self) -> None:
+        self._generation += 1
+        self._roles.expire(self.endpoint)
+
     def _control_command(self, *arguments: str) -> str:
         """Run a command whose arguments the CLI parses. The explorer must see the request, so it goes by HTTP there."""
         return self.command(*arguments, *(["--endpoint", self.endpoint] if self._is_attached else []))
 
-    def _inject(self, **fault: str | None) -> FaultScope:
+    def _inject(self, **fault: str | bool | None) -> FaultScope:
         """Inject a fault through the control API. Members that are None are omitted."""
         body = {name: value for name, value in fault.items() if value is not None}
         return self._faults.scope(self._control, self._control.request("POST", "faults", body))

@@ -6,15 +6,13 @@ pytest loads this module in every run once the package is installed, so it must 
 
 from __future__ import annotations
 
-import os
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
 from . import _diagnostics
-from ._attach import READY_FILE_VARIABLE, explorer_facts
-from ._program import KeyrumError
+from ._attach import explorer_facts
+from ._program import KeyrumError, warn
 from ._pytest_cluster import ClusterPlugin
 from ._pytest_failures import ReportFailures, invariant_decorator
 from ._pytest_region import SupplyRegion
@@ -22,7 +20,7 @@ from ._pytest_rerun import ExcludeFixtureCalls, configure_rerun
 from ._pytest_settings import MARKER_HELP, USED, add_options
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Generator, Iterator
 
     from .cluster import Cluster
 
@@ -60,8 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(str(error)) from error
     if explorer:
         config.pluginmanager.register(ExcludeFixtureCalls(explorer["endpoint"]), "keyrum-fixture-calls")
-        directory = Path(os.environ[READY_FILE_VARIABLE]).parent
-        config.pluginmanager.register(ReportFailures(directory), "keyrum-failures")
+        config.pluginmanager.register(ReportFailures(), "keyrum-failures")
     elif config.getoption("keyrum_explore"):
         if not hasattr(pytest, "version_tuple"):
             raise pytest.UsageError(f"--keyrum-explore requires pytest 7 or newer, but this is {pytest.__version__}")
@@ -76,12 +73,15 @@ def _plugin(config: pytest.Config) -> ClusterPlugin:
 
 
 @pytest.fixture
-def keyrum_cluster(pytestconfig: pytest.Config) -> Cluster:
+def keyrum_cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
     """Return the Keyrum cluster, reset to the state that the test's wider fixtures created, or to its initial state.
 
     All KMS and STS clients use the cluster, unless `keyrum_environment` is false. Each xdist worker has its own.
     """
-    return _plugin(pytestconfig).use(isolated=True)
+    cluster = _plugin(pytestconfig).use(isolated=True)
+    # The faults last until the next reset, but their warnings belong to this test.
+    yield cluster
+    warn(cluster._faults.take_warnings())
 
 
 @pytest.fixture(scope="module")

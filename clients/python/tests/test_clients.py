@@ -312,8 +312,8 @@ def test_a_role_that_the_test_selects_replaces_the_supplied_keys(
     monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=ROLE_CONFIG)))
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     pytester.makepyfile(SELECTED_ROLE)
-    # The test must pass both alone and under the explorer, which throttles its AssumeRole calls.
-    pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=throttle").assert_outcomes(passed=1)
+    # The test must pass both alone and under the explorer, with every fault at its AssumeRole calls.
+    pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--jobs=4").assert_outcomes(passed=1)
 
 
 def test_enforcement_applies_to_the_fixture_and_to_the_explorer(

@@ -83,6 +83,38 @@ def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluste
         keyrum_cluster.cut("us-east-1", "")
 
 
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("end", ["clear", "heal", "reset", "stop"])
+def test_a_fault_warns_when_it_ends(keyrum_cluster: keyrum.Cluster, end: str) -> None:
+    """Catches a warning about an alias that is created after its fault, and a misspelled alias without a warning."""
+    kms = _client(keyrum_cluster)
+    later, typo = (keyrum_cluster.answer("DisabledException", "Encrypt", key=f"alias/{n}") for n in ("later", "typo"))
+    kms.create_alias(AliasName="alias/later", TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
+    with pytest.raises(ClientError):
+        kms.encrypt(KeyId="alias/later", Plaintext=b"a")
+    with pytest.warns(RuntimeWarning, match="alias/typo") as caught:
+        getattr(typo if end == "clear" else keyrum_cluster, end)()
+    assert len(caught) == 1
+    assert f"fault {later.number} " not in str(caught[0].message)
+
+
+@pytest.mark.parametrize("source", ["option", "variable", "command"])
+def test_an_outage_can_leave_sts_and_iam_up(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+    """Catches an outage of KMS alone that fails an IAM write or an undeclared role, or misses the cluster's setting."""
+    monkeypatch.setenv("KEYRUM_OUTAGE_KMS_ONLY", "0" if source == "option" else "1")
+    with keyrum.Cluster() as cluster:
+        monkeypatch.delenv("KEYRUM_OUTAGE_KMS_ONLY")
+        for region in cluster.regions:
+            if source == "command":
+                cluster.command("fault", "outage", region)
+            else:
+                cluster.outage(region, kms_only=True if source == "option" else None)
+            with pytest.raises(ClientError, match="ServiceUnavailable"):
+                _client(cluster, region).list_keys()
+            cluster.client("sts", region).assume_role(RoleArn="arn:aws:iam::000000000000:role/a", RoleSessionName="ab")
+        cluster.client("iam").create_user(UserName="alice")
+
+
 def test_a_fault_takes_effect_without_a_block(keyrum_cluster: keyrum.Cluster) -> None:
     keyrum_cluster.lag()
     outage = keyrum_cluster.outage("us-east-1")

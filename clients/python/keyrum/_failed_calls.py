@@ -1,0 +1,144 @@
+"""Record the KMS calls that fail in a test, with the functions that were waiting for them."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import inspect
+import itertools
+import sys
+import time
+import traceback
+import urllib.error
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from subprocess import Popen
+from types import CodeType, FrameType
+from unittest import mock
+
+# The error codes of the faults under which a test may fail. KMS's codes have the suffix `Exception`, unlike STS's.
+INJECTED_CODES = ("Throttling", "ServiceUnavailable", "DisabledException", "ExpiredToken", "KMSInternalException")
+
+# The packages whose own handlers say nothing about the code under test.
+CLIENT_PACKAGES = ("aiobotocore", "botocore", "urllib")
+
+
+@dataclass
+class FailedCall:
+    """A call that raised an error.
+
+    `frames` lie between the client and the test. `is_direct` is false for a call in another thread or task.
+    `test_line` is the line that the test was executing, unless it was suspended.
+    """
+
+    error: BaseException
+    test_line: int | None
+    is_direct: bool = False
+    frames: list[FrameType] = field(default_factory=list)
+    plaintexts: list[bytes] = field(default_factory=list)
+
+    @property
+    def is_retried(self) -> bool:
+        """Whether the client has handled the error itself."""
+        trace = self.error.__traceback__
+        return trace is None or package(trace.tb_frame) in CLIENT_PACKAGES
+
+    def has_raised(self, error: BaseException, test: CodeType | None) -> bool:
+        """Return whether an error is this call's, or came out of a function below the test that had made the call."""
+        # An error from another thread or task passes through further frames.
+        callers = {*self.frames, *frames_of(self.error)}
+        # The members of an exception group have no frame of the test.
+        frames = frames_from(test, error)[1:] or frames_of(error)[-1:]
+        return error is self.error or any(frame in callers and frame.f_code is not test for frame in frames)
+
+
+@contextlib.contextmanager
+def record_failed_calls(calls: list[FailedCall], test: CodeType | None) -> Iterator[None]:
+    """Record each error when a client creates it, because the code under test may catch it."""
+
+    def recording(create: Callable[..., None]) -> Callable[..., None]:
+        # botocore's errors take arbitrary keywords, so `error` must be positional-only.
+        @functools.wraps(create)
+        def record(error: BaseException, /, *arguments: object, **more: object) -> None:
+            create(error, *arguments, **more)
+            if (code := error_code(error)) is None or code.startswith(INJECTED_CODES):
+                calls.append(_describe(error, test))
+
+        return record
+
+    with contextlib.ExitStack() as patches:
+        for kind in _error_types():
+            patches.enter_context(mock.patch.object(kind, "__init__", recording(kind.__init__)))
+        yield
+
+
+@contextlib.contextmanager
+def record_child_starts(starts_ms: list[int]) -> Iterator[None]:
+    """Record when each child process starts, from the beginning of the block. Only the explorer sees its calls."""
+    # The fixture patches the constructor, for a period that can overlap this one.
+    began, execute = time.monotonic(), vars(Popen)["_execute_child"]
+
+    def record(*arguments: object, **more: object) -> None:
+        starts_ms.append(int((time.monotonic() - began) * 1000))
+        execute(*arguments, **more)
+
+    with mock.patch.object(Popen, "_execute_child", record):
+        yield
+
+
+def package(frame: FrameType) -> str:
+    """Return the top-level package of a frame's code."""
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def frames_of(error: BaseException) -> list[FrameType]:
+    """Return the frames of an error's traceback, outermost first."""
+    return [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+
+
+def frames_from(test: CodeType | None, error: BaseException) -> list[FrameType]:
+    """Return the frames of an error's traceback from the test inwards. Empty if the error did not reach the test."""
+    return list(itertools.dropwhile(lambda frame: frame.f_code is not test, frames_of(error)))
+
+
+def error_code(error: BaseException) -> str | None:
+    """Return the code of an AWS error response."""
+    response = vars(error).get("response")
+    return str(response.get("Error", {}).get("Code")) if isinstance(response, dict) else None
+
+
+def texts(value: object, depth: int = 3) -> list[bytes]:
+    """Return the strings in a value and in its lists and dictionaries, as bytes."""
+    if isinstance(value, str):
+        return [value.encode(errors="replace")]
+    if isinstance(value, (bytes, bytearray)):
+        return [bytes(value)]
+    items = list(value.values()) if isinstance(value, dict) else value
+    if depth and isinstance(items, (list, tuple, set)):
+        return [text for item in items for text in texts(item, depth - 1)]
+    return []
+
+
+def _error_types() -> list[type[BaseException]]:
+    if not importlib.util.find_spec("botocore"):
+        return [urllib.error.HTTPError]
+    from botocore import exceptions
+
+    return [urllib.error.HTTPError, exceptions.ClientError, exceptions.ConnectionError, exceptions.HTTPClientError]
+
+
+def _describe(error: BaseException, test: CodeType | None) -> FailedCall:
+    """Describe the call that is creating `error`, from the current stacks."""
+    running = (entry for top in sys._current_frames().values() for entry in traceback.walk_stack(top))
+    call = FailedCall(error, next((line for frame, line in running if frame.f_code is test), None))
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        call.is_direct = frame.f_code is test
+        if call.is_direct:
+            break
+        if package(frame) in CLIENT_PACKAGES:
+            parameters = frame.f_locals.get("api_params")
+            call.plaintexts.extend(texts(parameters.get("Plaintext")) if isinstance(parameters, dict) else [])
+        elif frame.f_globals is not globals():
+            call.frames.append(frame)
+    return call
