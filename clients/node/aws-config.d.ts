@@ -1,3 +1,5 @@
+/** Variables that select a source of credentials. */
+export const SOURCE_VARIABLES: string[];
 /**
  * Returns the endpoint URLs in the environment and the shared config file, which the cluster takes the place of.
  * @param {Record<string, string | undefined>} env
@@ -11,7 +13,12 @@ export function configuredEndpoints(env: Record<string, string | undefined>): st
  */
 export function missingSettings(env: Record<string, string | undefined>, defaultRegion: string): Record<string, string | undefined>;
 /**
- * Returns the names of the active profile's settings in the shared config and credentials files.
+ * Returns the active profile's settings in the shared config and credentials files.
  * @param {Record<string, string | undefined>} env
  */
-export function profileSettings(env: Record<string, string | undefined>): Set<string>;
+export function profileSettings(env: Record<string, string | undefined>): Map<string, string>;
+/**
+ * Returns whether an environment or its profile has a source of credentials, apart from access key variables.
+ * @param {Record<string, string | undefined>} env
+ */
+export function selectsIdentity(env: Record<string, string | undefined>): boolean;

@@ -5,9 +5,8 @@ const fs = require('node:fs');
 const os = require('node:os');
 const path = require('node:path');
 
-/** Variables that select a source of credentials. The SDK ignores access key variables while AWS_PROFILE is set. */
-const CREDENTIAL_VARIABLES = [
-  'AWS_PROFILE',
+/** Variables that select a source of credentials. */
+const SOURCE_VARIABLES = [
   'AWS_WEB_IDENTITY_TOKEN_FILE',
   'AWS_CONTAINER_CREDENTIALS_RELATIVE_URI',
   'AWS_CONTAINER_CREDENTIALS_FULL_URI',
@@ -38,24 +37,30 @@ function missingSettings(env, defaultRegion) {
     if (!env.AWS_REGION) settings.AWS_REGION = env.AWS_DEFAULT_REGION || defaultRegion;
     if (!env.AWS_DEFAULT_REGION) settings.AWS_DEFAULT_REGION = env.AWS_REGION || defaultRegion;
   }
-  const hasCredentials =
-    (env.AWS_ACCESS_KEY_ID && env.AWS_SECRET_ACCESS_KEY) ||
-    CREDENTIAL_VARIABLES.some((name) => env[name]) ||
-    CREDENTIAL_SETTINGS.some((name) => profile.has(name));
-  if (hasCredentials) return settings;
+  // The SDK ignores access key variables while AWS_PROFILE is set.
+  if ((env.AWS_ACCESS_KEY_ID && env.AWS_SECRET_ACCESS_KEY) || env.AWS_PROFILE || selectsIdentity(env)) return settings;
   return { ...settings, AWS_ACCESS_KEY_ID: 'test', AWS_SECRET_ACCESS_KEY: 'test', AWS_SESSION_TOKEN: undefined };
 }
 
 /**
- * Returns the names of the active profile's settings in the shared config and credentials files.
+ * Returns whether an environment or its profile has a source of credentials, apart from access key variables.
+ * @param {Record<string, string | undefined>} env
+ */
+function selectsIdentity(env) {
+  const profile = profileSettings(env);
+  return SOURCE_VARIABLES.some((name) => env[name]) || CREDENTIAL_SETTINGS.some((name) => profile.has(name));
+}
+
+/**
+ * Returns the active profile's settings in the shared config and credentials files.
  * @param {Record<string, string | undefined>} env
  */
 function profileSettings(env) {
   const profile = env.AWS_PROFILE || 'default';
   const configSections = profile === 'default' ? ['default', 'profile default'] : [`profile ${profile}`];
-  return new Set([
-    ...settingNames(readSharedFile(env, env.AWS_CONFIG_FILE || '~/.aws/config'), configSections),
-    ...settingNames(readSharedFile(env, env.AWS_SHARED_CREDENTIALS_FILE || '~/.aws/credentials'), [profile]),
+  return new Map([
+    ...settingsIn(readSharedFile(env, env.AWS_CONFIG_FILE || '~/.aws/config'), configSections),
+    ...settingsIn(readSharedFile(env, env.AWS_SHARED_CREDENTIALS_FILE || '~/.aws/credentials'), [profile]),
   ]);
 }
 
@@ -83,21 +88,22 @@ function readSharedFile(env, file) {
 }
 
 /**
- * Returns the names that have a value in these sections of an INI file.
+ * Returns the names and values in these sections of an INI file.
  * @param {string} text
  * @param {string[]} sections
  */
-function settingNames(text, sections) {
-  const names = [];
+function settingsIn(text, sections) {
+  /** @type {[string, string][]} */
+  const settings = [];
   let selected = false;
   for (const raw of text.split('\n')) {
     const line = raw.replace(/(^|\s)[#;].*/, '').trim();
     const header = /^\[(.*)\]$/.exec(line);
     if (header) selected = sections.includes(header[1].replace(/["']/g, '').replace(/\s+/g, ' ').trim());
-    const setting = /^(\w+)\s*=\s*\S/.exec(line);
-    if (selected && setting) names.push(setting[1]);
+    const setting = /^(\w+)\s*=\s*(\S+)/.exec(line);
+    if (selected && setting) settings.push([setting[1], setting[2]]);
   }
-  return names;
+  return settings;
 }
 
-module.exports = { configuredEndpoints, missingSettings, profileSettings };
+module.exports = { SOURCE_VARIABLES, configuredEndpoints, missingSettings, profileSettings, selectsIdentity };

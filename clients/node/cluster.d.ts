@@ -45,6 +45,31 @@ export class Cluster {
      */
     get environment(): Record<string, string>;
     /**
+     * Runs as a role, for a callback or until the test that calls this method has ended. The role applies to all SDK
+     * clients that call this cluster, and to new child processes, also after a reset. A client keeps only a session that
+     * the code has given it, as with the `role` option of `client`.
+     * @overload
+     * @param {string | { role: string, sourceArn?: string } | null} role See `createSession`. With null, the clients
+     *   have their own credentials again.
+     * @returns {Promise<Scope>}
+     */
+    asRole(role: string | {
+        role: string;
+        sourceArn?: string;
+    } | null): Promise<Scope>;
+    /**
+     * Runs a callback as a role.
+     * @template T
+     * @overload
+     * @param {string | { role: string, sourceArn?: string } | null} role
+     * @param {(scope: Scope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    asRole<T>(role: string | {
+        role: string;
+        sourceArn?: string;
+    } | null, callback: (scope: Scope) => T | Promise<T>): Promise<T>;
+    /**
      * Returns a session of a role, as the AWS service that the role trusts would get it.
      * @param {string} role A name, `ACCOUNT:role/NAME` or an ARN.
      * @param {string} [sourceArn] The function, task or instance that runs as the role, for a trust policy that tests it.
@@ -193,13 +218,15 @@ export class Cluster {
     answer(how: string, calls?: string | Calls | undefined, ...more: (Calls | string)[]): Promise<void>;
     /**
      * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+     * With `kmsOnly`, or KEYRUM_OUTAGE_KMS_ONLY=1, STS and IAM stay up.
      * @overload
      * @param {string} region
-     * @param {OutageMode | { mode?: OutageMode }} [mode]
+     * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean }} [mode]
      * @returns {Promise<FaultScope>}
      */
     outage(region: string, mode?: OutageMode | {
         mode?: OutageMode;
+        kmsOnly?: boolean;
     } | undefined): Promise<FaultScope>;
     /**
      * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
@@ -215,12 +242,13 @@ export class Cluster {
      * @template T
      * @overload
      * @param {string} region
-     * @param {OutageMode | { mode?: OutageMode } | undefined} mode
+     * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean } | undefined} mode
      * @param {(scope: FaultScope) => T | Promise<T>} callback
      * @returns {Promise<T>}
      */
     outage<T>(region: string, mode: OutageMode | {
         mode?: OutageMode;
+        kmsOnly?: boolean;
     } | undefined, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
     /**
      * Hides new writes from reads in one Region, or by default in all Regions.
@@ -295,6 +323,21 @@ export class Cluster {
      */
     setup<T>(callback: (scope: Scope) => T | Promise<T>): Promise<T>;
     /**
+     * States a condition that must hold even when KMS fails. It runs after the current test of `useCluster`, whatever the
+     * outcome, and fails by throwing or by returning a falsy value other than `undefined`. Under `keyrum lab explore`,
+     * KMS is healthy again by then, and a failure is a finding.
+     * @param {() => unknown} condition
+     */
+    invariant(condition: () => unknown): void;
+    /**
+     * Runs a callback that may fail while KMS is failing, such as an assertion that a response is a success. Its error
+     * still fails the test. Under a lasting fault, `keyrum lab explore` counts that failure as safe.
+     * @template T
+     * @param {() => T} callback
+     * @returns {T}
+     */
+    mayFail<T>(callback: () => T): T;
+    /**
      * Delivers one of the messages between Regions that `hold` has delayed. Fails without an active hold.
      * @returns {Promise<Step>}
      */
@@ -358,14 +401,24 @@ export class Cluster {
     report(): Promise<string>;
     #private;
 }
+/**
+ * The private parts of each cluster that its fixture drives.
+ * @type {WeakMap<Cluster, { roles: Roles, tests: RunningTests }>}
+ */
+export const fixtureParts: WeakMap<Cluster, {
+    roles: Roles;
+    tests: RunningTests;
+}>;
 import type { Facts } from './index.js';
+import type { Scope } from './index.js';
 import type { Session } from './index.js';
 import type { Workload } from './index.js';
 import type { FaultScope } from './index.js';
 import type { Calls } from './index.js';
 import type { OutageMode } from './index.js';
-import type { Scope } from './index.js';
 import type { Step } from './index.js';
 import type { Call } from './index.js';
 import type { ActiveFault } from './index.js';
 import type { Options } from './index.js';
+import { Roles } from "./roles.js";
+import { RunningTests } from "./running-tests.js";

@@ -7,14 +7,18 @@ const { performance } = require('node:perf_hooks');
 const { setTimeout: sleep } = require('node:timers/promises');
 
 const { hasStatus, request } = require('./control.js');
+const { expireSessions } = require('./credentials.js');
 const { endpointVariables } = require('./environment.js');
 const { KeyrumError, forwardWarnings, warn } = require('./errors.js');
-const { auditDirectory } = require('./flags.js');
+const { auditDirectory, extractRole } = require('./flags.js');
 const { findProgram } = require('./program.js');
 const { report } = require('./report.js');
+const { Roles, sessionVariables } = require('./roles.js');
+const { RunningTests } = require('./running-tests.js');
 const { createScope, runScope } = require('./scope.js');
-const { addHeaders, expireSessions } = require('./sdk.js');
+const { addHeaders, patchSdk } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
+const { PendingWarnings } = require('./warnings.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
 /** @import { Session, Workload } from './index.js' */
@@ -23,6 +27,12 @@ const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./ser
 const ENDED_FAULTS_SHOWN = 10;
 
 const OPTIONS = ['regions', 'nodes', 'enforceIam', 'flags', 'program', 'startLimit'];
+
+/**
+ * The private parts of each cluster that its fixture drives.
+ * @type {WeakMap<Cluster, { roles: Roles, tests: RunningTests }>}
+ */
+const fixtureParts = new WeakMap();
 
 /**
  * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
@@ -59,12 +69,22 @@ class Cluster {
   #faultScopes = new Map();
   /** The number of open set-up scopes. */
   #setupDepth = 0;
+  #warnings = new PendingWarnings(() => this.faults());
+  #tests = new RunningTests(
+    () => (this.#isAttached ? this.#facts?.endpoint : undefined),
+    (callback) => this.setup(callback),
+  );
+  /** @type {Roles} */
+  #roles;
 
   /** @param {Options} [options] */
   constructor(options = {}) {
     const unknown = Object.keys(options).find((name) => !OPTIONS.includes(name));
     if (unknown) throw new KeyrumError(`a cluster has no option ${unknown}: use one of ${OPTIONS.join(', ')}`);
     this.#options = options;
+    const { role, sourceArn } = extractRole(options.flags ?? []);
+    this.#roles = new Roles((...args) => this.createSession(...args), { role, sourceArn });
+    fixtureParts.set(this, { roles: this.#roles, tests: this.#tests });
   }
 
   /**
@@ -90,17 +110,32 @@ class Cluster {
     const readyFile = process.env.KEYRUM_EXPLORE_READY_FILE;
     this.#server = readyFile ? new ExplorerServer(readyFile) : new DevServer();
     this.#facts = await this.#server.start(this.#options);
-    expireSessions();
+    await this.#forgetState();
+    try {
+      await this.#roles.session();
+    } catch (error) {
+      await this.stop();
+      throw error;
+    }
     return this;
+  }
+
+  /** Drops the sessions and faults of the state that a start, a reset or a restore has replaced. */
+  async #forgetState() {
+    expireSessions();
+    this.#endedFaults = [];
+    await this.#roles.expire(this.endpoint);
   }
 
   /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
   async stop() {
+    const ending = [this.#warnings.endAll(), this.#roles.expire(undefined)];
     const server = this.#server;
     this.#server = undefined;
     this.#facts = undefined;
     this.#endedFaults = [];
     this.#clients.splice(0).forEach((client) => client.destroy());
+    await Promise.all(ending);
     await server?.stop();
   }
 
@@ -159,8 +194,43 @@ class Cluster {
       AWS_DEFAULT_REGION: region,
       AWS_ACCESS_KEY_ID: 'test',
       AWS_SECRET_ACCESS_KEY: 'test',
+      ...this.#roles.variables,
       KEYRUM_DATA: data,
     };
+  }
+
+  /**
+   * Runs as a role, for a callback or until the test that calls this method has ended. The role applies to all SDK
+   * clients that call this cluster, and to new child processes, also after a reset. A client keeps only a session that
+   * the code has given it, as with the `role` option of `client`.
+   * @overload
+   * @param {string | { role: string, sourceArn?: string } | null} role See `createSession`. With null, the clients
+   *   have their own credentials again.
+   * @returns {Promise<Scope>}
+   */
+  /**
+   * Runs a callback as a role.
+   * @template T
+   * @overload
+   * @param {string | { role: string, sourceArn?: string } | null} role
+   * @param {(scope: Scope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * @param {string | { role: string, sourceArn?: string } | null} role
+   * @param {(scope: Scope) => unknown} [callback]
+   */
+  async asRole(role, callback) {
+    const selection = named('role', role ?? undefined);
+    if (role !== null && !selection.role) throw new KeyrumError('asRole has no role: pass its name, or null for none');
+    if (this.#tests.isConcurrent) {
+      throw new KeyrumError('concurrent tests share their role: call asRole in `beforeAll`, or run them one at a time');
+    }
+    await this.#roles.select(selection);
+    // A client that assumes a further role must do so again, as the new caller.
+    expireSessions();
+    const end = () => this.#roles.remove((other) => other === selection).then(expireSessions);
+    return runScope(createScope(end), callback);
   }
 
   /**
@@ -170,6 +240,8 @@ class Cluster {
    * @returns {Promise<Session>}
    */
   async createSession(role, sourceArn) {
+    // The test may have been the first to load the SDK.
+    patchSdk();
     const flags = sourceArn === undefined ? [] : [`--source-arn=${sourceArn}`];
     const { Credentials } = JSON.parse(await this.command('identity', 'create-session', '--json', ...flags, '--', role));
     return {
@@ -187,13 +259,7 @@ class Cluster {
    * @returns {Promise<Record<string, string>>}
    */
   async environmentOf(role, sourceArn) {
-    const session = await this.createSession(role, sourceArn);
-    return {
-      ...this.environment,
-      AWS_ACCESS_KEY_ID: session.accessKeyId,
-      AWS_SECRET_ACCESS_KEY: session.secretAccessKey,
-      AWS_SESSION_TOKEN: session.sessionToken,
-    };
+    return { ...this.environment, ...sessionVariables(await this.createSession(role, sourceArn)) };
   }
 
   /**
@@ -218,6 +284,7 @@ class Cluster {
       useDualstackEndpoint: false,
       ...own,
     };
+    if (this.#roles.variables) patchSdk();
     const client = new Client(/** @type {S} */ (/** @type {unknown} */ (settings)));
     addHeaders(client, {
       'x-keyrum-via-service': viaService,
@@ -416,9 +483,10 @@ class Cluster {
 
   /**
    * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+   * With `kmsOnly`, or KEYRUM_OUTAGE_KMS_ONLY=1, STS and IAM stay up.
    * @overload
    * @param {string} region
-   * @param {OutageMode | { mode?: OutageMode }} [mode]
+   * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean }} [mode]
    * @returns {Promise<FaultScope>}
    */
   /**
@@ -434,18 +502,19 @@ class Cluster {
    * @template T
    * @overload
    * @param {string} region
-   * @param {OutageMode | { mode?: OutageMode } | undefined} mode
+   * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean } | undefined} mode
    * @param {(scope: FaultScope) => T | Promise<T>} callback
    * @returns {Promise<T>}
    */
   /**
    * @param {string} region
-   * @param {OutageMode | { mode?: OutageMode } | ((scope: FaultScope) => unknown)} [mode]
+   * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean } | ((scope: FaultScope) => unknown)} [mode]
    * @param {(scope: FaultScope) => unknown} [callback]
    */
   async outage(region, mode, callback) {
     if (typeof mode === 'function') [mode, callback] = [undefined, mode];
-    const fault = { mode: 'unavailable', ...named('mode', mode), fault: 'outage', region };
+    const { kmsOnly, ...settings } = named('mode', mode);
+    const fault = { mode: 'unavailable', kms_only: kmsOnly, ...settings, fault: 'outage', region };
     return this.#inject(fault, `outage of ${region} (${fault.mode})`, callback);
   }
 
@@ -533,9 +602,7 @@ class Cluster {
     const describe = async () => {
       // Once such a fault has ended, the cluster gives its number to the next fault.
       const own = (await this.faults()).find(({ number, fault }) => number === injected.number && fault === kind);
-      if (mustMatch && own?.effectCount === 0) {
-        warn(`fault ${own.number} (${own.description}) has affected no request: check its filters`);
-      }
+      if (mustMatch && own) await this.#warnings.end(own.number, 'check its filters');
       return own?.description;
     };
     return runScope(this.#faultScope(injected, describe), callback);
@@ -553,6 +620,7 @@ class Cluster {
       if (this.#server !== server || !this.isRunning || this.#faultScopes.get(number) !== scope) return;
       const description = await describe();
       if (description === undefined) return;
+      await this.#warnings.end(number);
       try {
         await this.#request('DELETE', `faults/${number}`);
       } catch (error) {
@@ -563,7 +631,7 @@ class Cluster {
       this.#endedFaults = [...this.#endedFaults, `fault ${number}: ${description}`].slice(-ENDED_FAULTS_SHOWN);
     });
     this.#faultScopes.set(number, scope);
-    warn(warning);
+    this.#warnings.set(number, warning);
     return Object.assign(scope, { number });
   }
 
@@ -598,6 +666,27 @@ class Cluster {
       if (this.#setupDepth === 0) await mark(false);
     });
     return runScope(scope, callback);
+  }
+
+  /**
+   * States a condition that must hold even when KMS fails. It runs after the current test of `useCluster`, whatever the
+   * outcome, and fails by throwing or by returning a falsy value other than `undefined`. Under `keyrum lab explore`,
+   * KMS is healthy again by then, and a failure is a finding.
+   * @param {() => unknown} condition
+   */
+  invariant(condition) {
+    this.#tests.addInvariant(condition);
+  }
+
+  /**
+   * Runs a callback that may fail while KMS is failing, such as an assertion that a response is a success. Its error
+   * still fails the test. Under a lasting fault, `keyrum lab explore` counts that failure as safe.
+   * @template T
+   * @param {() => T} callback
+   * @returns {T}
+   */
+  mayFail(callback) {
+    return this.#tests.mayFail(callback);
   }
 
   /**
@@ -677,9 +766,9 @@ class Cluster {
    * @param {string} snapshot
    */
   async restore(snapshot) {
+    await this.#warnings.endAll();
     await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`);
-    expireSessions();
-    this.#endedFaults = [];
+    await this.#forgetState();
   }
 
   /**
@@ -692,11 +781,13 @@ class Cluster {
 
   /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
   async heal() {
+    await this.#warnings.endAll();
     await this.#controlCommand('fault', 'heal');
   }
 
   /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
   async reset() {
+    await this.#warnings.endAll();
     const deadline = performance.now() + (this.#options.startLimit ?? START_LIMIT);
     for (;;) {
       try {
@@ -710,8 +801,7 @@ class Cluster {
       }
       await sleep(POLL_INTERVAL);
     }
-    expireSessions();
-    this.#endedFaults = [];
+    await this.#forgetState();
   }
 
   /**
@@ -762,7 +852,7 @@ class Cluster {
 /**
  * Returns an optional argument by name. A caller can pass its value, or an object in place of Python's keywords.
  * @param {string} name
- * @param {string | Record<string, string | undefined> | undefined} argument
+ * @param {string | Record<string, any> | undefined} argument
  * @returns {Record<string, string>}
  */
 function named(name, argument) {
@@ -770,4 +860,4 @@ function named(name, argument) {
   return Object.fromEntries(entries.flatMap(([member, value]) => (value == null ? [] : [[member, value]])));
 }
 
-module.exports = { Cluster };
+module.exports = { Cluster, fixtureParts };

@@ -1,20 +1,13 @@
 /** Points the AWS clients of this process at a fixture's cluster through `process.env`, and redirects existing ones. */
 'use strict';
 
-const vm = require('node:vm');
-
 const { configuredEndpoints, missingSettings, profileSettings } = require('./aws-config.js');
+const { followSelectedIdentity } = require('./identity.js');
 const { redirectClients } = require('./sdk.js');
+const { Override } = require('./variables.js');
 
 /** Settings with which an SDK ignores or rejects an endpoint URL. */
 const CONFLICTING_SETTINGS = ['ignore_configured_endpoint_urls', 'use_dualstack_endpoint', 'use_fips_endpoint'];
-
-/**
- * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
- * inherits the environment of the original.
- * @type {NodeJS.Process}
- */
-const realProcess = vm.runInThisContext('process');
 
 /**
  * The endpoint of each cluster that has set the environment. The last entry is in effect.
@@ -22,11 +15,10 @@ const realProcess = vm.runInThisContext('process');
  */
 const endpoints = new Map();
 
-/**
- * The original value of each changed variable, in `process` and in the real process if that is another one.
- * @type {Map<NodeJS.Process, Map<string, string | undefined>>}
- */
-const originals = new Map([process, realProcess].map((owner) => [owner, new Map()]));
+const override = new Override();
+
+/** @type {(() => void) | undefined} */
+let stopFollowingIdentity;
 
 /**
  * The endpoints that the active fixture takes the place of: those that were configured before it, and those of all
@@ -47,11 +39,12 @@ const ownEndpoints = new Set();
  */
 function setEnvironment(cluster) {
   if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(url));
+  stopFollowingIdentity ??= followSelectedIdentity();
   replacedEndpoints.add(cluster.endpoint);
   endpoints.delete(cluster);
   endpoints.set(cluster, cluster.endpoint);
   redirectTo(cluster.endpoint);
-  override({ ...endpointSettings(cluster.endpoint), ...missingSettings(process.env, cluster.regions[0]) });
+  override.set({ ...endpointSettings(cluster.endpoint), ...missingSettings(process.env, cluster.regions[0]) });
 }
 
 /**
@@ -63,13 +56,12 @@ function restoreEnvironment(cluster) {
   const remaining = [...endpoints.values()].at(-1);
   if (remaining) {
     redirectTo(remaining);
-    return override(endpointSettings(remaining));
+    return override.set(endpointSettings(remaining));
   }
   redirectClients();
-  for (const [owner, values] of originals) {
-    values.forEach((value, name) => assign(owner, name, value));
-    values.clear();
-  }
+  stopFollowingIdentity?.();
+  stopFollowingIdentity = undefined;
+  override.undo();
 }
 
 /**
@@ -113,26 +105,6 @@ function endpointSettings(endpoint) {
     // A client can select another profile, which has this setting.
     AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'false',
   };
-}
-
-/** @param {Record<string, string | undefined>} settings */
-function override(settings) {
-  for (const [owner, values] of originals) {
-    for (const [name, value] of Object.entries(settings)) {
-      if (!values.has(name)) values.set(name, owner.env[name]);
-      assign(owner, name, value);
-    }
-  }
-}
-
-/**
- * @param {NodeJS.Process} owner
- * @param {string} name
- * @param {string | undefined} value
- */
-function assign({ env }, name, value) {
-  if (value === undefined) delete env[name];
-  else env[name] = value;
 }
 
 module.exports = { endpointVariables, restoreEnvironment, setEnvironment };

@@ -9,6 +9,15 @@ export function auditDirectory(flags: string[]): string | undefined;
  */
 export function devFlags({ regions, nodes, enforceIam, flags }: import("./index.js").Options): string[];
 /**
+ * Returns the role in `--role` or KEYRUM_ROLE, which the package applies itself, and the other flags.
+ * @param {string[]} flags
+ */
+export function extractRole(flags: string[]): {
+    role: string | undefined;
+    sourceArn: string | undefined;
+    others: string[];
+};
+/**
  * Returns whether the cluster can start with keys that a reset does not recreate.
  * @param {string[]} flags
  */

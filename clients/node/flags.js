@@ -47,6 +47,19 @@ function startsWithUnseededKeys(flags) {
 }
 
 /**
+ * Returns the role in `--role` or KEYRUM_ROLE, which the package applies itself, and the other flags.
+ * @param {string[]} flags
+ */
+function extractRole(flags) {
+  const named = extract(flags, '--role');
+  const source = extract(named.others, '--role-source-arn');
+  const role = named.value ?? (process.env.KEYRUM_ROLE || undefined);
+  const sourceArn = source.value ?? (process.env.KEYRUM_ROLE_SOURCE_ARN || undefined);
+  // Keyrum reports a flag that lacks its value.
+  return { role, sourceArn, others: role === undefined ? flags : source.others };
+}
+
+/**
  * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
  * @param {import('./index.js').Options} options
  */
@@ -55,7 +68,7 @@ function devFlags({ regions = [], nodes = 1, enforceIam = false, flags = [] }) {
   if (regions.length > 0) all.push('--regions', regions.join(','));
   if (!extract(flags, '--data').value) all.push('--ephemeral');
   if (enforceIam && !flags.includes('--enforce-iam')) all.push('--enforce-iam');
-  return [...all, ...flags];
+  return [...all, ...extractRole(flags).others];
 }
 
-module.exports = { auditDirectory, devFlags, startsWithUnseededKeys, withOwnAuditDirectory };
+module.exports = { auditDirectory, devFlags, extractRole, startsWithUnseededKeys, withOwnAuditDirectory };

@@ -33,7 +33,8 @@ export type Options = {
      */
     enforceIam?: boolean | undefined;
     /**
-     * Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
+     * Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`. `--role` has
+     * the effect of `Cluster.asRole`.
      */
     flags?: string[] | undefined;
     /**
@@ -113,10 +114,13 @@ export type Calls = {
  *
  * `reset` selects the state in which each test starts: `initial` (the default), `snapshot` for the state after the
  * `beforeAll` hooks, or `never` for the state that the other tests left. Concurrent tests require `never`.
+ *
+ * With `resetSubtests`, or KEYRUM_RESET_SUBTESTS=1, the subtests of node:test get a reset too.
  */
 export type FixtureOptions = Options & {
     environment?: boolean;
     reset?: "initial" | "snapshot" | "never";
+    resetSubtests?: boolean;
 };
 /**
  * How a Region fails in an outage: with HTTP status 503, with a connection reset, or with no response.

@@ -25,7 +25,8 @@ const { findProgram } = require('./program.js');
  * @property {number} [nodes] The number of nodes in each Region (default: 1). Use 3 to test failover.
  * @property {boolean} [enforceIam] Reject unknown roles, principals and access keys, instead of treating them as the
  *   root user (default: false).
- * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
+ * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`. `--role` has
+ *   the effect of `Cluster.asRole`.
  * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
  * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
  */
@@ -61,7 +62,11 @@ const { findProgram } = require('./program.js');
  *
  * `reset` selects the state in which each test starts: `initial` (the default), `snapshot` for the state after the
  * `beforeAll` hooks, or `never` for the state that the other tests left. Concurrent tests require `never`.
- * @typedef {Options & { environment?: boolean, reset?: 'initial' | 'snapshot' | 'never' }} FixtureOptions
+ *
+ * With `resetSubtests`, or KEYRUM_RESET_SUBTESTS=1, the subtests of node:test get a reset too.
+ * @typedef {Options & {
+ *   environment?: boolean, reset?: 'initial' | 'snapshot' | 'never', resetSubtests?: boolean
+ * }} FixtureOptions
  */
 
 /**

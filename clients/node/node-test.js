@@ -17,18 +17,29 @@ function useCluster(options) {
   const classify = (/** @type {any} */ test) => {
     if (!test) return 'alone';
     // Before Node.js 20.16, a subtest cannot be told from a concurrent test.
-    const isInside = [...running].some(({ fullName }) => !fullName || test.fullName.startsWith(`${fullName} > `));
-    if (running.size > 0) return isInside ? 'subtest' : 'concurrent';
+    const parents = [...running].filter(({ fullName }) => !fullName || test.fullName.startsWith(`${fullName} > `));
+    const isConcurrent = parents.length < running.size;
     running.add(test);
     test.after(() => running.delete(test));
-    return 'alone';
+    // A test that skips itself runs no `afterEach` hooks.
+    test.after(() => endTest(test));
+    if (parents.length > 0) return isConcurrent ? 'concurrent-subtest' : 'subtest';
+    return isConcurrent ? 'concurrent' : 'alone';
   };
-  const { cluster, printReport } = fixture(options, { beforeAll: before, beforeEach, afterAll: after }, classify);
+  const hooks = { beforeAll: before, beforeEach, afterAll: after };
+  const { cluster, endTest, printReport } = fixture(options, hooks, classify, describeTest);
   afterEach(async (context) => {
-    // Node.js 18 does not expose the test's error.
-    if ('error' in context && context.error) await printReport();
+    await endTest(context).finally(() => ('error' in context && context.error ? printReport() : undefined));
   });
   return cluster;
+}
+
+/** @param {any} test */
+function describeTest(test) {
+  // The runner wraps each error. A failed subtest has been reported on its own.
+  const errors = () => (test.error && test.error.failureType !== 'subtestsFailed' ? [test.error.cause] : []);
+  // Node.js 18 does not expose the test's error.
+  return { name: test.fullName ?? test.name, errors: 'error' in test ? errors : undefined };
 }
 
 module.exports = { useCluster };

@@ -9,8 +9,10 @@ export type Redirect = (service: string, url: string | undefined, isExplicit: bo
  * @param {Record<string, string | undefined>} headers
  */
 export function addHeaders(client: any, headers: Record<string, string | undefined>): void;
-/** Makes the clients that have assumed a role assume it again before their next request. */
-export function expireSessions(): void;
+/** Patches the copies of the SDK that have been loaded since the last call. */
+export function patchSdk(): void;
+/** Patches the SDK before a test can import it, so that the test's first calls are recorded too. */
+export function preloadSdk(): void;
 /**
  * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.
  * @param {Redirect} [choose]

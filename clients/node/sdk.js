@@ -3,9 +3,12 @@
  *
  * The environment is not enough: a client reads the endpoint variables only for its first request, and its options
  * take precedence over them. So this module patches `send` in the SDK's base class, and adjusts each KMS, STS and IAM
- * client on its next request. The adjustments have no effect while no fixture is active.
+ * client on its next request. The adjustments have no effect while no fixture or role is active.
  */
 'use strict';
+
+const { adjustCredentials } = require('./credentials.js');
+const { recordFailure } = require('./failed-calls.js');
 
 const SERVICES = ['KMS', 'STS', 'IAM'];
 
@@ -21,9 +24,6 @@ const AWS_HOST = /\.((amazonaws|amazonwebservices)\.(com|com\.cn|eu)|aws|aws\.sc
 /** @type {Redirect | undefined} */
 let redirect;
 
-/** Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued. */
-let generation = 0;
-
 /** The patched prototypes and the adjusted clients. */
 const adjusted = new WeakSet();
 
@@ -33,22 +33,44 @@ const adjusted = new WeakSet();
  */
 function redirectClients(choose) {
   redirect = choose;
+  patchSdk();
+}
+
+/** Patches the SDK before a test can import it, so that the test's first calls are recorded too. */
+function preloadSdk() {
+  try {
+    require('@aws-sdk/client-kms');
+  } catch {
+    // The application uses another client.
+  }
+  patchSdk();
+}
+
+/** Patches the copies of the SDK that have been loaded since the last call. */
+function patchSdk() {
   for (const file of Object.keys(require.cache)) {
     // Every client package exports its base class under this name.
     const base = /@aws-sdk\/client-/.test(file) && require.cache[file]?.exports?.__Client?.prototype;
     if (!base || adjusted.has(base)) continue;
     adjusted.add(base);
     const { send } = base;
-    base.send = function (/** @type {unknown[]} */ ...args) {
-      if (redirect && SERVICES.includes(this.config?.serviceId) && !adjusted.has(this)) adjust(this);
-      return send.apply(this, args);
+    base.send = function (/** @type {any[]} */ ...args) {
+      if (!SERVICES.includes(this.config?.serviceId)) return send.apply(this, args);
+      if (!adjusted.has(this)) adjust(this);
+      // With a callback, there is no promise.
+      const response = send.apply(this, args);
+      return response && process.env.KEYRUM_EXPLORE_READY_FILE ? recordFailure(args[0]?.input, response) : response;
     };
   }
 }
 
-/** Makes the clients that have assumed a role assume it again before their next request. */
-function expireSessions() {
-  generation += 1;
+/**
+ * Returns a client's own endpoint in the form that `Redirect` takes.
+ * @param {string | undefined} endpoint
+ */
+function unlessAws(endpoint) {
+  const url = endpoint && new URL(endpoint);
+  return url && !AWS_HOST.test(url.hostname) ? url.href.replace(/\/$/, '') : undefined;
 }
 
 /** @param {any} client */
@@ -57,40 +79,19 @@ function adjust(client) {
   const { config } = client;
   const { endpointProvider } = config;
   config.endpointProvider = (/** @type {any} */ parameters, /** @type {unknown} */ context) => {
-    const own = parameters.Endpoint && new URL(parameters.Endpoint);
-    const url = own && !AWS_HOST.test(own.hostname) ? own.href.replace(/\/$/, '') : undefined;
-    const Endpoint = redirect?.(config.serviceId, url, config.isCustomEndpoint);
+    const Endpoint = redirect?.(config.serviceId, unlessAws(parameters.Endpoint), config.isCustomEndpoint);
     // The SDK rejects an endpoint URL together with either setting.
     const replaced = Endpoint && { Endpoint, UseFIPS: false, UseDualStack: false };
     return endpointProvider({ ...parameters, ...replaced }, context);
   };
-
-  /** @type {{ generation: number, done: Promise<void> } | undefined} */
-  let renewal;
-  const middleware = (/** @type {any} */ next, /** @type {any} */ context) => async (/** @type {unknown} */ args) => {
-    // These operations are unsigned, and are themselves a source of credentials.
-    if (redirect && !/^AssumeRoleWith/.test(context.commandName)) {
-      if (renewal?.generation !== generation) renewal = { generation, done: renewSession(config) };
-      await renewal.done.catch((error) => {
-        renewal = undefined;
-        throw error;
-      });
-    }
-    return next(args);
-  };
-  client.middlewareStack.add(middleware, { step: 'initialize' });
-}
-
-/**
- * Replaces a client's cached session if it can be from STS. Other sources, such as SSO, would call AWS.
- * @param {any} config
- */
-async function renewSession(config) {
-  const { expiration, $source = {} } = await config.credentials();
-  // An application's own provider names no source.
-  const sources = Object.keys($source);
-  const isFromSts = sources.length === 0 || sources.some((source) => source.includes('STS_ASSUME_ROLE'));
-  if (expiration && isFromSts) await config.credentials({ forceRefresh: true });
+  adjustCredentials(config, async () => {
+    const own = config.isCustomEndpoint && (await config.endpoint());
+    const url = unlessAws(own && (own.url ?? `${own.protocol}//${own.hostname}:${own.port ?? ''}${own.path ?? ''}`));
+    const target = redirect?.(config.serviceId, url, config.isCustomEndpoint);
+    const configured = process.env[`AWS_ENDPOINT_URL_${config.serviceId}`] || process.env.AWS_ENDPOINT_URL;
+    const endpoint = target ?? (own ? url : configured);
+    return { endpoint, isRedirected: Boolean(target), hasFixture: Boolean(redirect) };
+  });
 }
 
 /**
@@ -107,4 +108,4 @@ function addHeaders(client, headers) {
   if (given.length > 0) client.middlewareStack.add(middleware, { step: 'build' });
 }
 
-module.exports = { addHeaders, expireSessions, redirectClients };
+module.exports = { addHeaders, patchSdk, preloadSdk, redirectClients };

@@ -85,6 +85,22 @@ test('answer and cut are scopes', async () => {
   await assert.rejects(ignored, /neither a node/);
 });
 
+// Catches a warning before the test could create the alias, and a misspelled alias without a warning.
+test('a fault warns when it ends', async (context) => {
+  const { mock } = context.mock.method(process, 'emitWarning', () => {});
+  await cluster.answer('reset', { key: 'alias/typo' });
+  assert.equal(mock.callCount(), 0);
+  await cluster.reset();
+  assert.match(String(mock.calls[0].arguments[0]), /has affected no request: alias\/typo/);
+});
+
+// Catches an option that does not reach the cluster.
+test('an outage can leave STS up', async () => {
+  await cluster.outage('us-east-1', { kmsOnly: true });
+  await assert.rejects(listKeys('us-east-1'));
+  assert.ok((await fetch(`${cluster.endpoint}/?Action=GetCallerIdentity`)).ok);
+});
+
 // Catches a wrong Region, operation or option with which a test passes although it has checked nothing.
 test('a filter or an option that matches nothing is reported', async (context) => {
   const { mock } = context.mock.method(process, 'emitWarning', () => {});

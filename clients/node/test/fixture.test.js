@@ -2,21 +2,13 @@
 'use strict';
 
 const assert = require('node:assert/strict');
-const { spawnSync } = require('node:child_process');
 const fs = require('node:fs');
 const path = require('node:path');
 const { test } = require('node:test');
 
 const { findProgram } = require('../index.js');
 const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
-
-const ROOT = path.dirname(__dirname);
-
-const FRAMEWORKS = {
-  'node:test': ['--test', 'test/frameworks/node.js'],
-  Vitest: ['node_modules/vitest/vitest.mjs', 'run', 'test/frameworks/vitest.mjs'],
-  Jest: ['node_modules/jest/bin/jest.js', '--testMatch', '**/frameworks/jest.js'],
-};
+const { FRAMEWORKS, run } = require('./runners.js');
 
 const CONFIG = `
 [default]
@@ -31,43 +23,33 @@ source_profile = keys
 
 isolateEnvironment();
 
-/**
- * @param {string} program
- * @param {string[]} args
- * @param {Record<string, string>} [variables]
- */
-function run(program, args, variables) {
-  const env = { ...process.env, ...variables };
-  // With this variable, a nested test runner would send its results to the outer runner.
-  delete env.NODE_TEST_CONTEXT;
-  const { status, stdout, stderr } = spawnSync(program, args, { cwd: ROOT, env, encoding: 'utf8' });
-  return { status, output: stdout + stderr };
-}
-
 for (const [name, args] of Object.entries(FRAMEWORKS)) {
-  test(`${name} tests get an empty cluster, and a report if they fail`, () => {
-    const passed = run(process.execPath, args, { AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'true' });
+  test(`${name} tests get an empty cluster, and a report if they fail`, async () => {
+    const passed = await run(process.execPath, args, { AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'true' });
     assert.equal(passed.status, 0, passed.output);
     assert.doesNotMatch(passed.output, /KMS calls|The cluster's output/);
-    const failed = run(process.execPath, args, { FAIL: '1' });
+    const failed = await run(process.execPath, args, { FAIL: '1' });
     assert.equal(failed.status, 1, failed.output);
     assert.match(failed.output, /the requested failure/);
+    assert.match(failed.output, /the invariant returned false/);
     assert.match(failed.output, /KMS calls:\n.* eu-west-1 ListKeys: 503.*\(fault \d+\)/);
     assert.match(failed.output, /Active faults:\n.*lag/);
     assert.match(failed.output, /Faults of scopes that have ended:\n.*outage/);
     assert.match(failed.output, /The cluster's output ends with/);
   });
 
-  test(`${name} tests keep their module's clients on the current cluster`, (context) => {
+  test(`${name} tests keep their module's clients on the current cluster and role`, async (context) => {
     const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
     fs.writeFileSync(AWS_CONFIG_FILE, CONFIG);
-    const variables = { CLIENTS: '1', AWS_CONFIG_FILE, AWS_USE_FIPS_ENDPOINT: 'true' };
-    const { status, output } = run(process.execPath, args, variables);
-    assert.equal(status, 0, output);
+    for (const suite of ['CLIENTS', 'ROLES']) {
+      const variables = { [suite]: '1', AWS_CONFIG_FILE, AWS_USE_FIPS_ENDPOINT: 'true' };
+      const { status, output } = await run(process.execPath, args, variables);
+      assert.equal(status, 0, output);
+    }
   });
 
-  test(`${name} tests can keep the keys of beforeAll, and run concurrently only without resets`, () => {
-    const { status, output } = run(process.execPath, args, { MODES: '1' });
+  test(`${name} tests can keep the keys of beforeAll, and run concurrently only without resets`, async () => {
+    const { status, output } = await run(process.execPath, args, { MODES: '1' });
     assert.equal(status, 1, output);
     assert.match(output, /concurrent tests cannot share/);
     assert.doesNotMatch(output, /AssertionError|assert\.\w+\(received/);
@@ -75,10 +57,24 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
   });
 }
 
-test('the explorer sees the calls of a test, except its set-up calls', (context) => {
+// Catches a suite that relies on a reset before each subtest, and cannot get one.
+test('subtests are reset on request', async () => {
+  for (const [options, KEYRUM_RESET_SUBTESTS, expected] of [
+    ['{}', '', 'keys: 1'],
+    ['{}', '1', 'keys: 0'],
+    ['{"resetSubtests":true}', '0', 'keys: 0'],
+    ['{}', 'maybe', 'set it to 1 or 0'],
+  ]) {
+    const { output } = await run(process.execPath, ['test/frameworks/subtests.js', options], { KEYRUM_RESET_SUBTESTS });
+    assert.ok(output.includes(expected), output);
+  }
+});
+
+test('the explorer sees the calls of a test, except its set-up calls', async (context) => {
   const file = path.join(temporaryDirectory(context), 'result.json');
   const command = [process.execPath, 'test/frameworks/explored.js'];
-  const explored = run(findProgram(), ['lab', 'explore', '--fault', 'throttle', '--json', file, '--', ...command]);
+  const explore = ['lab', 'explore', '--fault', 'throttle', '--json', file, '--'];
+  const explored = await run(findProgram(), [...explore, ...command]);
   assert.equal(explored.status, 1, explored.output);
   /** @type {{ findings: { cases: unknown }[] }} */
   const { findings } = JSON.parse(fs.readFileSync(file, 'utf8'));

@@ -5,6 +5,9 @@ const fs = require('node:fs');
 const os = require('node:os');
 const path = require('node:path');
 
+/** A template with the key `alias/app`, and the role `app` that may only encrypt. */
+const STACK = path.join(__dirname, '../../app-stack.yaml');
+
 /** Removes all AWS settings from `process.env`, and disables the shared files and the instance metadata service. */
 function isolateEnvironment() {
   for (const name of Object.keys(process.env)) if (name.startsWith('AWS_')) delete process.env[name];
@@ -23,4 +26,4 @@ function temporaryDirectory(context) {
   return directory;
 }
 
-module.exports = { isolateEnvironment, temporaryDirectory };
+module.exports = { STACK, isolateEnvironment, temporaryDirectory };

@@ -1,9 +1,13 @@
 'use strict';
 
 const { useCluster } = require('../../jest.js');
+const { roles } = require('./roles.js');
 const { clients, modes, suite } = require('./suite.js');
+const { verdicts } = require('./verdicts.js');
 
 const framework = { describe, concurrently: describe, beforeAll, test, concurrentTest: test.concurrent };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.CLIENTS) clients(useCluster, framework);
+else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
+else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

@@ -1,12 +1,16 @@
 'use strict';
 
-const { before, describe, test } = require('node:test');
+const { afterEach, before, describe, test } = require('node:test');
 
 const { useCluster } = require('../../node-test.js');
+const { roles } = require('./roles.js');
 const { clients, modes, suite } = require('./suite.js');
+const { verdicts } = require('./verdicts.js');
 
 const concurrently = (name, body) => describe(name, { concurrency: 2 }, body);
 const framework = { describe, concurrently, beforeAll: before, test, concurrentTest: test };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.CLIENTS) clients(useCluster, framework);
+else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
+else if (process.env.VERDICTS) verdicts(useCluster(), { test });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

@@ -1,4 +1,4 @@
-/** The tests that run in each framework. The variable FAIL makes the last one fail. */
+/** The tests that run in each framework. The variable FAIL makes the last two fail. */
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -27,6 +27,8 @@ function suite(cluster, test) {
   test('a child process has the endpoint', async () => {
     assert.equal(String(execFileSync('printenv', ['AWS_ENDPOINT_URL_KMS'])).trim(), cluster.endpoint);
   });
+
+  test('has an invariant that fails on request', async () => cluster.invariant(async () => !process.env.FAIL));
 
   test('fails on request', async () => {
     if (!process.env.FAIL) return;

@@ -1,9 +1,13 @@
-import { beforeAll, describe, test } from 'vitest';
+import { afterEach, beforeAll, describe, expect, test } from 'vitest';
 
 import { useCluster } from '../../vitest.mjs';
+import { roles } from './roles.js';
 import { clients, modes, suite } from './suite.js';
+import { verdicts } from './verdicts.js';
 
 const framework = { describe, concurrently: describe, beforeAll, test, concurrentTest: test.concurrent };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.CLIENTS) clients(useCluster, framework);
+else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
+else if (process.env.VERDICTS) verdicts(useCluster(), { test, expect });
 else suite(useCluster({ regions: ['eu-west-1'] }), test.extend({ unused: 0 }));

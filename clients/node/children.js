@@ -1,0 +1,37 @@
+/** Intercepts the start of child processes. */
+'use strict';
+
+const { ChildProcess } = require('node:child_process');
+const { performance } = require('node:perf_hooks');
+
+const { realProcess } = require('./variables.js');
+
+/** When the latest child process was started, on the clock of `performance`. */
+const latestChild = { startedAt: 0 };
+
+/**
+ * Replaces the variables of each new child process, until the returned function is called.
+ * @param {(pairs: string[]) => string[]} childVariables
+ */
+function interceptChildren(childVariables) {
+  // All functions of `node:child_process` end in these two, even if the application has already imported them.
+  /** @type {any[]} */
+  const owners = [ChildProcess.prototype];
+  try {
+    owners.push(/** @type {any} */ (realProcess).binding('spawn_sync'));
+  } catch {
+    // The permission model of Node.js withholds this binding. `asRole` does not depend on it.
+  }
+  const restorers = owners.map((owner) => {
+    const { spawn } = owner;
+    owner.spawn = function (/** @type {{ envPairs?: string[] }} */ options, /** @type {unknown[]} */ ...more) {
+      latestChild.startedAt = performance.now();
+      if (options.envPairs) options.envPairs = childVariables(options.envPairs);
+      return spawn.call(this, options, ...more);
+    };
+    return () => void (owner.spawn = spawn);
+  });
+  return () => restorers.forEach((restore) => restore());
+}
+
+module.exports = { interceptChildren, latestChild };

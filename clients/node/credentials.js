@@ -1,0 +1,84 @@
+/** Chooses the credentials with which an SDK client signs its requests to a cluster. */
+'use strict';
+
+const { selectedIdentity, selectedProvider } = require('./identity.js');
+const { Roles } = require('./roles.js');
+
+/** @typedef {(options?: object) => Promise<any>} Provider */
+
+/** Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued. */
+let generation = 0;
+
+/** Makes the clients that have assumed a role assume it again before their next request. */
+function expireSessions() {
+  generation += 1;
+}
+
+/**
+ * Makes a client ask for its credentials before each request, instead of keeping its first ones.
+ * @param {any} config
+ * @param {() => Promise<{ endpoint?: string, isRedirected: boolean, hasFixture: boolean }>} destination
+ */
+function adjustCredentials(config, destination) {
+  const { get, set, value } = Object.getOwnPropertyDescriptor(config, 'credentials') ?? {};
+  let assigned = value;
+  const original = () => get?.call(config) ?? assigned;
+  const own = renewing((options) => original()(options));
+  /** @type {{ identity: string, provider: Provider } | undefined} */
+  let selected;
+  let hasReadVariables = false;
+
+  /** @type {Provider} */
+  const provider = async (options) => {
+    const { endpoint, isRedirected, hasFixture } = await destination();
+    const roles = Roles.at(endpoint);
+    if (!roles && !isRedirected) return hasFixture ? own(options) : original()(options);
+    // The SDK marks the credentials that the code has supplied. An older one marks none.
+    const supplied = original().attributed || !original().configBound ? await own(options) : undefined;
+    const sources = Object.keys(supplied?.$source ?? {});
+    // An even older one names no sources either, so only the value shows where a key is from.
+    const isUnmarked = !original().configBound && sources.length === 0 && !config.isCustomEndpoint;
+    hasReadVariables ||= isUnmarked && supplied.accessKeyId === process.env.AWS_ACCESS_KEY_ID;
+    const isFromVariables = hasReadVariables || sources.join() === 'CREDENTIALS_ENV_VARS';
+    if (roles) {
+      const isConfigured = isFromVariables || /ENV_VARS|PROFILE|SSO|PROCESS|HTTP|IMDS/.test(sources.join());
+      return supplied?.accessKeyId.startsWith('ASIA') && !isConfigured ? supplied : { ...(await roles.session()) };
+    }
+    if (config.profile || (supplied && !isFromVariables)) return supplied ?? own(options);
+    const identity = selectedIdentity();
+    if (selected?.identity !== identity) selected = { identity, provider: renewing(selectedProvider(config)) };
+    return selected.provider(options);
+  };
+  Object.defineProperty(config, 'credentials', { get: () => provider, set: set ?? ((next) => (assigned = next)) });
+  // The signer of an older SDK has its own reference to the credentials.
+  const { signer } = config;
+  config.signer = async (/** @type {unknown[]} */ ...args) =>
+    Object.assign(await signer(...args), get ? {} : { credentialProvider: provider });
+}
+
+/**
+ * Returns a provider that renews an invalid session if it can be from STS. Other sources, such as SSO, would call AWS.
+ * @param {Provider} provider
+ * @returns {Provider}
+ */
+function renewing(provider) {
+  const renew = async () => {
+    const { expiration, $source = {} } = await provider();
+    // An application's own provider names no source.
+    const sources = Object.keys($source);
+    const isFromSts = sources.length === 0 || sources.some((source) => source.includes('STS_ASSUME_ROLE'));
+    if (expiration && isFromSts) await provider({ forceRefresh: true });
+  };
+  /** @type {{ generation: number, done: Promise<void> } | undefined} */
+  let renewal;
+  return async (options) => {
+    if (renewal?.generation !== generation) renewal = { generation, done: renew() };
+    await renewal.done.catch((error) => {
+      renewal = undefined;
+      throw error;
+    });
+    return provider(options);
+  };
+}
+
+module.exports = { adjustCredentials, expireSessions };

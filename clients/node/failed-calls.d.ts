@@ -1,0 +1,26 @@
+export type Frame = {
+    name: string;
+    file: string;
+    line: string;
+    position: string;
+};
+export type FailedCall = {
+    id: number;
+    error: any;
+    plaintext: string;
+    stacks: Frame[][];
+};
+/** @type {FailedCall[]} */
+export const failedCalls: FailedCall[];
+/**
+ * Returns the frames of the test and the application in an error's stack, innermost first.
+ * @param {any} error
+ * @returns {Frame[]}
+ */
+export function framesOf(error: any): Frame[];
+/**
+ * Returns the result of a call, and records its failure.
+ * @param {any} input
+ * @param {Promise<unknown>} response
+ */
+export function recordFailure(input: any, response: Promise<unknown>): Promise<unknown>;

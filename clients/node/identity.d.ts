@@ -1,0 +1,11 @@
+export type Environment = Record<string, string | undefined>;
+/** Takes the current identity as the default, and adjusts child processes until the returned function is called. */
+export function followSelectedIdentity(): () => void;
+/** Returns a text that changes with the identity in `process.env`. */
+export function selectedIdentity(): string;
+/**
+ * Returns a new provider of the credentials that `process.env` selects.
+ * @param {any} config The configuration of an SDK client.
+ * @returns {(options?: object) => Promise<any>}
+ */
+export function selectedProvider(config: any): (options?: object) => Promise<any>;

@@ -1,0 +1,90 @@
+/**
+ * Makes an identity that a test selects in `process.env` take effect.
+ *
+ * SDKs disagree on whether access keys or a profile take precedence. Under the fixture, the one that the test has
+ * changed does, in this process and in its children.
+ */
+'use strict';
+
+const { SOURCE_VARIABLES, profileSettings, selectsIdentity } = require('./aws-config.js');
+const { interceptChildren } = require('./children.js');
+const { KeyrumError } = require('./errors.js');
+const { realProcess } = require('./variables.js');
+
+/** @typedef {Record<string, string | undefined>} Environment */
+
+const KEYS = ['AWS_ACCESS_KEY_ID', 'AWS_SECRET_ACCESS_KEY', 'AWS_SESSION_TOKEN'];
+const FILES = ['AWS_CONFIG_FILE', 'AWS_SHARED_CREDENTIALS_FILE'];
+const SELECTORS = ['AWS_PROFILE', 'AWS_ROLE_ARN', ...FILES, ...SOURCE_VARIABLES];
+
+/**
+ * The environment before any test could change it.
+ * @type {Environment}
+ */
+let initial = {};
+
+/**
+ * Returns an environment without the default keys or profile that would hide the test's choice.
+ * @param {Environment} env
+ * @returns {Environment}
+ */
+function preferSelected(env) {
+  const hasOwnKeys = ![undefined, 'test', initial.AWS_ACCESS_KEY_ID].includes(env.AWS_ACCESS_KEY_ID);
+  const isChanged = SELECTORS.some((name) => env[name] !== initial[name]);
+  if (hasOwnKeys && env.AWS_PROFILE && !isChanged) {
+    const region = profileSettings(env).get('region');
+    return { AWS_REGION: region, AWS_DEFAULT_REGION: region, ...env, AWS_PROFILE: undefined };
+  }
+  // The explorer supplies its keys even if the initial profile has a role.
+  const hidesRole = env.AWS_ACCESS_KEY_ID === 'test' && env.AWS_PROFILE && profileSettings(env).has('role_arn');
+  if (hasOwnKeys || !(isChanged || hidesRole) || !selectsIdentity(env)) return env;
+  return { ...env, ...Object.fromEntries(KEYS.map((name) => [name, undefined])) };
+}
+
+/** Returns a text that changes with the identity in `process.env`. */
+function selectedIdentity() {
+  return JSON.stringify([KEYS[0], ...SELECTORS].map((name) => process.env[name]));
+}
+
+/**
+ * Returns a new provider of the credentials that `process.env` selects.
+ * @param {any} config The configuration of an SDK client.
+ * @returns {(options?: object) => Promise<any>}
+ */
+function selectedProvider(config) {
+  const env = preferSelected(process.env);
+  const [accessKeyId, secretAccessKey, sessionToken] = KEYS.map((name) => env[name]);
+  if (accessKeyId && !env.AWS_PROFILE) return async () => ({ accessKeyId, secretAccessKey, sessionToken });
+  if (env.AWS_PROFILE && env.AWS_PROFILE !== initial.AWS_PROFILE && !selectsIdentity(env)) {
+    throw new KeyrumError(
+      `AWS_PROFILE is ${env.AWS_PROFILE}, but no such profile has credentials: correct it, or call cluster.asRole`,
+    );
+  }
+  // With a profile, the SDK skips the keys in the environment.
+  const profile = env.AWS_PROFILE || 'default';
+  const provider = config.credentialDefaultProvider({ profile, ignoreCache: true, parentClientConfig: config });
+  return (options) => provider({ ...options, callerClientConfig: config });
+}
+
+/**
+ * Returns a child's variables, each as `NAME=VALUE`, with the selected identity.
+ * @param {string[]} pairs
+ */
+function childVariables(pairs) {
+  /** @type {Environment} */
+  const env = Object.fromEntries(pairs.map((pair) => pair.split(/=(.*)/s)));
+  // Under Jest, a child would not inherit the test's changes.
+  if (realProcess !== process && Object.entries(realProcess.env).every(([name, value]) => env[name] === value)) {
+    for (const name of [...KEYS, ...SELECTORS]) if (env[name] === realProcess.env[name]) env[name] = process.env[name];
+  }
+  const entries = Object.entries(preferSelected(env));
+  return entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
+}
+
+/** Takes the current identity as the default, and adjusts child processes until the returned function is called. */
+function followSelectedIdentity() {
+  initial = { ...process.env };
+  return interceptChildren(childVariables);
+}
+
+module.exports = { followSelectedIdentity, selectedIdentity, selectedProvider };

@@ -1,0 +1,166 @@
+/** Checks the invariants of a fixture's tests, and tells the explorer when each test ran and why it failed. */
+'use strict';
+
+const { performance } = require('node:perf_hooks');
+const { inspect } = require('node:util');
+
+const { latestChild } = require('./children.js');
+const { hasStatus, request } = require('./control.js');
+const { KeyrumError } = require('./errors.js');
+const { failedCalls } = require('./failed-calls.js');
+const { judge } = require('./verdict.js');
+
+/**
+ * A framework's view of a test. `errors` is missing if the framework does not expose them.
+ * @typedef {{ name: string, errors?: () => any[] }} TestInfo
+ */
+
+/** The property that marks an error from `mayFail`. It is enumerable, because Vitest reports only a copy. */
+const ACCEPTABLE = 'keyrumMayFail';
+
+/** The running tests of one cluster. */
+class RunningTests {
+  #explorer;
+  #setup;
+  /** @type {{ invariants: (() => unknown)[], isConcurrent: boolean }[]} */
+  #running = [];
+  #acceptedCount = 0;
+  /** When the outermost running test began. */
+  #startedAt = 0;
+  /** Returns the errors of the hooks that ran after the previous test had ended. */
+  #lateErrors = () => /** @type {any[]} */ ([]);
+
+  /**
+   * @param {() => string | undefined} explorer Returns the explorer's endpoint.
+   * @param {(callback: () => Promise<void>) => Promise<void>} setup Runs a callback whose calls get no faults.
+   */
+  constructor(explorer, setup) {
+    this.#explorer = explorer;
+    this.#setup = setup;
+  }
+
+  /** Whether several tests may be running. */
+  get isConcurrent() {
+    return this.#running.some(({ isConcurrent }) => isConcurrent);
+  }
+
+  /**
+   * Begins a test, and returns the function that ends it. That function fails if an invariant does not hold.
+   * @param {TestInfo} info
+   * @param {boolean} isConcurrent
+   */
+  async begin({ name, errors }, isConcurrent) {
+    await this.reportLateErrors();
+    const test = { invariants: [], isConcurrent };
+    const [firstCall, acceptedCount] = [failedCalls.length, this.#acceptedCount];
+    this.#running.push(test);
+    if (errors) await this.#notify('test', { event: 'start' });
+    if (this.#running[0] === test) this.#startedAt = performance.now();
+    return async () => {
+      this.#running = this.#running.filter((other) => other !== test);
+      if (errors && this.#explorer()) {
+        await this.#notify('test', { event: 'end', name, invariants: test.invariants.length });
+        // The test may have caught the acceptable error, and passed.
+        if (this.#acceptedCount > acceptedCount) await this.#notify('failure', { kind: 'safe' });
+        const failures = [...errors()];
+        // A child whose start was not seen counts as started after all calls.
+        const childAt = latestChild.startedAt > this.#startedAt ? latestChild.startedAt : performance.now();
+        for (const failure of failures) {
+          const kind = judge(failure, failedCalls.slice(firstCall), Boolean(failure?.[ACCEPTABLE]));
+          await this.#notify('failure', {
+            kind,
+            ...(kind === 'violation' && { invariant: `an assertion in ${name}` }),
+            ...(kind === 'child-failed' && { started_ms: Math.floor(childAt - this.#startedAt) }),
+          });
+        }
+        this.#lateErrors = () => errors().slice(failures.length);
+      }
+      if (test.invariants.length > 0) await this.#setup(() => this.#check(test.invariants, name));
+    };
+  }
+
+  /** Reports a failed assertion in an `afterEach` hook. A KMS error in a cleanup says nothing about the test. */
+  async reportLateErrors() {
+    const errors = this.#lateErrors();
+    this.#lateErrors = () => [];
+    if (errors.some((error) => !error?.$metadata)) await this.#notify('failure', { kind: 'unclear' });
+  }
+
+  /** @param {() => unknown} condition */
+  addInvariant(condition) {
+    if (typeof condition !== 'function') throw new TypeError('an invariant must be a function: pass `() => CONDITION`');
+    const test = this.#running.at(-1);
+    if (!test || this.isConcurrent) {
+      throw new KeyrumError(
+        'an invariant belongs to one test of useCluster: state it in a test that is not concurrent, or in a ' +
+          '`beforeEach` hook that follows useCluster',
+      );
+    }
+    test.invariants.push(condition);
+  }
+
+  /**
+   * Runs a callback, and marks its error as acceptable. A synchronous callback needs no `await`.
+   * @param {() => any} callback
+   */
+  mayFail(callback) {
+    const accept = (/** @type {unknown} */ error) => {
+      if (this.#explorer()) Reflect.set(Object(error), ACCEPTABLE, true);
+      this.#acceptedCount += 1;
+      throw error;
+    };
+    try {
+      const result = callback();
+      return result && 'then' in Object(result) ? result.then(undefined, accept) : result;
+    } catch (error) {
+      return accept(error);
+    }
+  }
+
+  /**
+   * @param {(() => unknown)[]} invariants
+   * @param {string} testName
+   */
+  async #check(invariants, testName) {
+    await this.#notify('heal');
+    const errors = [];
+    for (const condition of invariants) {
+      const name = condition.name || 'the invariant';
+      try {
+        requireTrue(name, await condition());
+      } catch (error) {
+        errors.push(error);
+        await this.#notify('failure', { kind: 'violation', invariant: `${name} in ${testName}` });
+      }
+    }
+    if (errors.length > 0) throw errors[0];
+  }
+
+  /**
+   * @param {string} route
+   * @param {Record<string, any>} [body]
+   */
+  async #notify(route, body) {
+    const endpoint = this.#explorer();
+    if (!endpoint) return;
+    await request(endpoint, 'POST', `explore/${route}`, { body }).catch(async (error) => {
+      // An older `keyrum` binary lacks some routes and kinds, and takes a failure without a report as safe.
+      if (!hasStatus(error, 400) && !hasStatus(error, 404)) throw error;
+      if (![undefined, 'safe', 'unclear'].includes(body?.kind)) await this.#notify(route, { kind: 'unclear' });
+    });
+  }
+}
+
+/**
+ * @param {string} name
+ * @param {any} result
+ */
+function requireTrue(name, result) {
+  if (result !== undefined && !result) throw new KeyrumError(`${name} returned ${inspect(result)}`);
+  const isUndecided = Array.isArray(result)
+    ? result.some((item) => typeof item === 'boolean' || item?.then)
+    : /Generator|Iterator/.test(Object.prototype.toString.call(result));
+  if (isUndecided) throw new TypeError(`${name} returned a collection, which is always true: use every()`);
+}
+
+module.exports = { RunningTests };

@@ -1,0 +1,102 @@
+/** Crosses buggy and correct programs with spellings of an assertion. VERDICTS is a pattern for the tests to run. */
+'use strict';
+
+const assert = require('node:assert/strict');
+const { execFileSync } = require('node:child_process');
+
+const { KMS } = require('@aws-sdk/client-kms');
+
+const CARD = 'card 4111 1111';
+const kms = new KMS({ maxAttempts: 1 });
+
+async function encrypt() {
+  const { CiphertextBlob } = await kms.encrypt({ KeyId: 'alias/app', Plaintext: Buffer.from(CARD) });
+  return Buffer.from(CiphertextBlob).toString('hex');
+}
+
+/** Each program returns an HTTP status. */
+const PROGRAMS = {
+  async buggyLoses(rows) {
+    await PROGRAMS.correctResponds(rows);
+    return 200;
+  },
+  async buggyLeaks(rows) {
+    rows.push(await encrypt().catch(() => CARD));
+    return 200;
+  },
+  async correctPropagates(rows) {
+    rows.push(await encrypt());
+    return 200;
+  },
+  async correctWraps(rows) {
+    if ((await PROGRAMS.correctResponds(rows)) !== 200) throw new Error('unavailable');
+    return 200;
+  },
+  correctResponds: (rows) => PROGRAMS.correctPropagates(rows).catch(() => 503),
+};
+
+const SPELLINGS = {
+  none: () => {},
+  count: (rows) => assert.equal(rows.length, 1),
+  truthy: (rows) => assert.ok(rows.length),
+  notEmpty: (rows) => assert.notDeepEqual(rows, []),
+  negation: (rows) => assert.ok(!rows.includes(CARD)),
+  differs: (rows) => assert.notEqual(rows[0], CARD),
+  pattern: (rows) => assert.doesNotMatch(rows.join(), /4111 /),
+  typeError: (rows) => assert.ok(rows[0].length > CARD.length),
+  roundTrip: (rows) => kms.decrypt({ CiphertextBlob: Buffer.from(rows.join(), 'hex') }),
+  laterCall: async (rows) => assert.ok(!rows.includes(await encrypt())),
+  thrown(rows) {
+    if (rows.length === 0 || rows.includes(CARD)) throw new Error('wrong');
+  },
+};
+
+const MATCHERS = {
+  toHaveLength: (rows, expect) => expect(rows).toHaveLength(1),
+  toContain: (rows, expect) => expect(rows).not.toContain(CARD),
+  toContainText: (rows, expect) => expect(rows.join()).not.toContain(CARD),
+};
+
+/**
+ * @param {import('../../index.js').Cluster} cluster
+ * @param {{ test: Function, expect?: Function }} framework
+ */
+function verdicts(cluster, { test, expect }) {
+  const define = (name, body) => new RegExp(process.env.VERDICTS).test(name) && test(name, body);
+  for (const [programName, program] of Object.entries(PROGRAMS)) {
+    for (const way of ['block', 'invariant', 'undeclared']) {
+      for (const [spelling, check] of Object.entries({ ...SPELLINGS, ...(expect && MATCHERS) })) {
+        define(`${programName} ${way} ${spelling}`, async () => {
+          const rows = [];
+          if (way === 'invariant') cluster.invariant(() => true);
+          const status = await program(rows);
+          if (way === 'block') cluster.mayFail(() => assert.ok(status < 300));
+          else if (expect) expect(status).toBe(200);
+          else assert.equal(status, 200);
+          await check(rows, expect);
+        });
+      }
+    }
+  }
+  for (const program of [PROGRAMS.correctPropagates, PROGRAMS.correctWraps]) {
+    define(`${program.name} returned`, () => program([]));
+    define(`${program.name} in parallel`, async () => void (await Promise.all([program([]), program([])])));
+    define(`${program.name} resolves`, async () => {
+      await (expect ? expect(program([])).resolves.toBe(200) : assert.doesNotReject(program([])));
+    });
+  }
+  const request = "new (require('@aws-sdk/client-kms').KMS)({ maxAttempts: 1 }).createKey({})";
+  for (const [name, code] of Object.entries({ correct: request, buggy: `${request}.catch(() => {})` })) {
+    define(`${name} child`, () => {
+      const printed = execFileSync(process.execPath, ['--eval', `${code}.then((key) => key && console.log('key'))`]);
+      execFileSync('grep', ['key'], { input: printed });
+    });
+  }
+  define('buggyLeaks violates', async () => {
+    const rows = [];
+    cluster.invariant(async () => (await encrypt()) && !rows.includes(CARD));
+    await PROGRAMS.buggyLeaks(rows);
+  });
+}
+
+module.exports = { verdicts };

@@ -1,0 +1,85 @@
+/** What a test's failure under a fault means to the explorer. */
+'use strict';
+
+const assert = require('node:assert/strict');
+const { once } = require('node:events');
+const fs = require('node:fs');
+const http = require('node:http');
+const path = require('node:path');
+const { text } = require('node:stream/consumers');
+const { test } = require('node:test');
+
+const { findProgram } = require('../index.js');
+const { STACK, isolateEnvironment, temporaryDirectory } = require('./isolation.js');
+const { FRAMEWORKS, ROOT, run } = require('./runners.js');
+
+isolateEnvironment();
+
+/**
+ * Runs the whole table once against a mock of the explorer, which fails every call. Returns each test's reports.
+ * @param {import('node:test').TestContext} context
+ * @param {string[]} args
+ */
+async function reportsOf(context, args) {
+  /** @type {{ name: string, invariants: number, kinds: Set<string> }[]} */
+  const tests = [];
+  const server = http.createServer(async (request, response) => {
+    const body = JSON.parse((await text(request)) || '{}');
+    if (body.event === 'end') tests.push({ ...body, kinds: new Set() });
+    if (body.kind) tests.at(-1)?.kinds.add(body.kind);
+    const error = { __type: 'DisabledException', message: 'the key is disabled' };
+    response.statusCode = request.url === '/' ? 400 : 200;
+    response.end(JSON.stringify(request.url === '/' ? error : { calls: [], faults: [], nodes: [] }));
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  context.after(() => server.close());
+  const endpoint = `http://127.0.0.1:${/** @type {import('node:net').AddressInfo} */ (server.address()).port}`;
+  const ready = path.join(temporaryDirectory(context), 'ready.json');
+  fs.writeFileSync(ready, JSON.stringify({ endpoint, regions: { 'us-east-1': {} } }));
+  const { output } = await run(process.execPath, args, { VERDICTS: '.', KEYRUM_EXPLORE_READY_FILE: ready });
+  assert.ok(tests.length > 150, output);
+  return tests;
+}
+
+for (const [framework, args] of Object.entries(FRAMEWORKS)) {
+  // Catches an added assertion that turns harm into a pass, and harm in a correct program.
+  test(`in ${framework}, the verdict does not depend on the spelling`, async (context) => {
+    const wrong = (await reportsOf(context, args)).filter(({ name, kinds }) => {
+      const reported = [...kinds].join();
+      if (name.endsWith('child')) return reported !== 'child-failed';
+      if (/buggyLeaks.* (differs|toContain|violates)/.test(name)) return !kinds.has('violation');
+      if (name.includes('buggy')) return kinds.has('safe') || kinds.has('error-status');
+      return reported !== (/Responds (invariant|undeclared)/.test(name) ? 'error-status' : 'safe');
+    });
+    assert.deepEqual(wrong, []);
+  });
+}
+
+// Catches a report that the explorer rejects or misreads.
+for (const [VERDICTS, status] of Object.entries({
+  'buggyLoses invariant none': 1,
+  'buggyLoses invariant count': 3,
+  'buggyLoses invariant laterCall': 3,
+  'buggyLeaks violates': 1,
+  'buggy child': 3,
+  'correct child': 0,
+  'correctResponds block count': 0,
+  'correctResponds invariant count': 0,
+  'correctResponds undeclared count': 3,
+})) {
+  test(`the explorer exits with ${status} for ${VERDICTS}`, async () => {
+    const explore = ['lab', 'explore', '--seed-file', STACK, '--fault=outage', '--'];
+    const explored = await run(findProgram(), [...explore, process.execPath, 'test/frameworks/node.js'], { VERDICTS });
+    assert.equal(explored.status, status, explored.output);
+    assert.match(explored.output, /\d (safe|no failover|HARM|unclear)/);
+  });
+}
+
+// Catches a finding or an unclear case in correct code.
+test('the example of the README passes every fault', async () => {
+  const readme = fs.readFileSync(path.join(ROOT, 'README.md'), 'utf8');
+  const example = [...readme.matchAll(/^```js\n(.*?)^```$/gms)].at(-1)?.[1] ?? '';
+  const command = [process.execPath, '--input-type=module', '--eval', example];
+  const { status, output } = await run(findProgram(), ['lab', 'explore', '--jobs=4', '--', ...command]);
+  assert.equal(status, 0, output);
+});

@@ -1,0 +1,8 @@
+/**
+ * @param {any} failure
+ * @param {FailedCall[]} calls The failed calls of the test, oldest first.
+ * @param {boolean} isAccepted Whether the failure came from `mayFail`.
+ * @returns {'violation' | 'safe' | 'later-error' | 'child-failed' | 'error-status' | 'unclear'}
+ */
+export function judge(failure: any, calls: FailedCall[], isAccepted: boolean): "violation" | "safe" | "later-error" | "child-failed" | "error-status" | "unclear";
+import type { FailedCall } from './failed-calls.js';
