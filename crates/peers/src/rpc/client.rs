@@ -4,6 +4,8 @@
 //! The client replaces a connection when an RPC has timed out and the peer is silent, and after a certificate change on
 //! either node.
 
+mod slow_link;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -149,6 +151,13 @@ impl PendingCalls {
 }
 
 impl Connection {
+    /// Marks the connection as dead, and fails its calls.
+    fn fail(&self) {
+        self.dead.store(true, Ordering::Release);
+        // Dropping the senders wakes every waiting caller with an error.
+        lock(&self.pending).callers.clear();
+    }
+
     /// Returns whether a new RPC may use this connection. It may not if the connection is dead, or if all its callers
     /// have given up on a silent peer.
     fn is_usable(&self) -> bool {
@@ -451,6 +460,12 @@ impl ClientInner {
             reconnect_signal,
             dropped,
         ));
+        if self.purpose == Purpose::Courier && round_trip >= slow_link::SLOW_ROUND_TRIP {
+            spawn(slow_link::replace_once_fast(
+                Arc::downgrade(self),
+                Arc::downgrade(&connection),
+            ));
+        }
         if let Some(changes) = changes {
             let (client, old_connection) = (Arc::downgrade(self), Arc::downgrade(&connection));
             spawn(renew_connection(
@@ -502,10 +517,7 @@ async fn read_responses(
             return;
         };
         let Ok((number, kind, body)) = frame else {
-            connection.dead.store(true, Ordering::Release);
-            // Dropping the senders wakes every waiting caller with an error.
-            lock(&connection.pending).callers.clear();
-            return;
+            return connection.fail();
         };
         let caller = {
             let mut pending = lock(&connection.pending);
