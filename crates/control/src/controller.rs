@@ -225,7 +225,7 @@ impl Controller {
         };
         let target = request.node.resolve(&cluster).await?;
         cluster.check_node(&target)?;
-        let node = target.to_string();
+        let node = target.clone();
         let request = match request.action {
             NodeAction::Kill => Request::Kill { node, for_ms: None },
             NodeAction::Restart => Request::Restart { node },

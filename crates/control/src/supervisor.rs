@@ -248,7 +248,7 @@ impl Supervisor {
 
     fn slot(&self, node: &NodeName) -> Result<SharedSlot, SupervisorError> {
         let found = self.slots().get(node).cloned();
-        found.ok_or_else(|| self.no_such_node(&node.to_string()))
+        found.ok_or_else(|| self.no_such_node(node))
     }
 
     fn node_names(&self) -> Vec<NodeName> {
@@ -261,15 +261,11 @@ impl Supervisor {
         nodes
     }
 
-    fn parse_node(&self, text: &str) -> Result<NodeName, SupervisorError> {
-        text.parse().map_err(|_| self.no_such_node(text))
-    }
-
-    fn no_such_node(&self, node: &str) -> SupervisorError {
+    fn no_such_node(&self, node: &NodeName) -> SupervisorError {
         let names = self.node_names();
         let existing: Vec<_> = names.iter().map(NodeName::to_string).collect();
         SupervisorError::NoSuchNode {
-            node: node.to_owned(),
+            node: node.to_string(),
             existing: existing.join(", "),
         }
     }

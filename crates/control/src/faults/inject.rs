@@ -48,6 +48,9 @@ pub struct InjectionResult {
     /// Why the fault may never take effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// The node that was killed or paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeName>,
 }
 
 /// Injects a fault on all of its targets, or on none.
@@ -138,8 +141,14 @@ async fn execute(
         }
         FaultAction::Api(fault, times) => injection.inject_into_api(fault, times).await,
         FaultAction::Process(node, build_request) => {
-            let node = injection.resolve_node(&node).await?.to_string();
-            injection.inject_into_process(build_request(node)).await
+            let node = injection.resolve_node(&node).await?;
+            let injected = injection
+                .inject_into_process(build_request(node.clone()))
+                .await?;
+            Ok(InjectionResult {
+                node: Some(node),
+                ..injected
+            })
         }
         FaultAction::Stores(fault, only_store) => {
             let number = injector.allocate_number(NO_NODE_PARTS).await?;
@@ -339,6 +348,7 @@ impl Injection<'_> {
             number: None,
             message: format!("{message} {until}"),
             warning: None,
+            node: None,
         })
     }
 
@@ -349,7 +359,7 @@ impl Injection<'_> {
         corruption: Corruption,
         file: Option<String>,
     ) -> Result<InjectionResult, ControlError> {
-        let node = self.resolve_node(node).await?.to_string();
+        let node = self.resolve_node(node).await?;
         let file = file.unwrap_or_else(|| DEFAULT_FILE.to_owned());
         let request = Request::Damage {
             node,
@@ -360,6 +370,7 @@ impl Injection<'_> {
             number: None,
             message: self.injector.cluster.execute(request).await?,
             warning: None,
+            node: None,
         })
     }
 
@@ -369,6 +380,7 @@ impl Injection<'_> {
             number: Some(number),
             message: describe::injected(number, description, self.for_ms),
             warning: None,
+            node: None,
         }
     }
 }

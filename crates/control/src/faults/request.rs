@@ -300,7 +300,7 @@ pub(super) enum FaultAction {
     /// On a node's process. The function builds the supervisor request from the node's name.
     Process(
         OrLeader<NodeName>,
-        Box<dyn FnOnce(String) -> Request + Send>,
+        Box<dyn FnOnce(NodeName) -> Request + Send>,
     ),
     /// On a file of a killed node.
     File(OrLeader<NodeName>, Corruption, Option<String>),

@@ -28,14 +28,13 @@ impl Supervisor {
     /// losses.
     pub(super) async fn cut_power(
         &self,
-        nodes: &BTreeSet<String>,
+        nodes: &BTreeSet<NodeName>,
         loss: PowerLoss,
     ) -> Result<Reply, SupervisorError> {
         let mut locked = Vec::new();
         for node in nodes {
-            let name = self.parse_node(node)?;
-            let slot = self.slot(&name)?;
-            locked.push((name, slot.lock_owned().await));
+            let slot = self.slot(node)?;
+            locked.push((node.clone(), slot.lock_owned().await));
         }
         // Schedule the cut on every node: for its next sync, unless the request allows more syncs.
         let at_sync = PowerLoss {

@@ -35,7 +35,7 @@ const SOCKET_PATH_BYTES_MAX: usize = 100;
 /// How long to wait after a connection could not be accepted, usually for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// A request to the supervisor. Nodes are named `REGION/ID`.
+/// A request to the supervisor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "each variant describes its fields")]
@@ -54,29 +54,29 @@ pub enum Request {
     Discard { snapshot: String },
     /// Kill a node, and restart it after `for_ms` milliseconds if that is set.
     Kill {
-        node: String,
+        node: NodeName,
         #[serde(default)]
         for_ms: Option<u64>,
     },
     /// Cut the power of several nodes at once. They must have been started with the power-loss library.
     CutPower {
-        nodes: BTreeSet<String>,
+        nodes: BTreeSet<NodeName>,
         loss: PowerLoss,
     },
     /// Start a node, after shutting it down gracefully if it is running.
-    Restart { node: String },
+    Restart { node: NodeName },
     /// Pause a node, and resume it after `for_ms` milliseconds if that is set.
     Pause {
-        node: String,
+        node: NodeName,
         #[serde(default)]
         for_ms: Option<u64>,
     },
     /// Resume a paused node.
-    Resume { node: String },
+    Resume { node: NodeName },
     /// Start a new node and make it a voter.
-    Add { node: String },
+    Add { node: NodeName },
     /// Remove a node from its Raft group and stop it.
-    Remove { node: String },
+    Remove { node: NodeName },
     /// Create a Region with nodes 1 to `nodes`, and introduce it to the others.
     AddRegion { region: String, nodes: u64 },
     /// Start those of the Regions that may start on first use, and wait until no Region is being added.
@@ -100,7 +100,7 @@ pub enum Request {
     AttachLab { socket: PathBuf },
     /// Corrupt a file of a node that is down.
     Damage {
-        node: String,
+        node: NodeName,
         #[serde(rename = "harm")]
         corruption: Corruption,
         file: String,

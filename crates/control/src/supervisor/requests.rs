@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use keyrum_node::data::CancelFlag;
 use keyrum_node::output;
+use keyrum_peers::NodeName;
 use keyrum_runtime::{BoxFuture, lock};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -176,7 +177,7 @@ impl Supervisor {
             Request::Pause { node, for_ms } => self.handle_pause(&node, for_ms).await?,
             Request::Resume { node } => self.handle_resume(&node).await?,
             Request::Add { node } => {
-                self.add_node(&self.parse_node(&node)?).await?;
+                self.add_node(&node).await?;
                 format!("{node} is now a voter in its Region's Raft group")
             }
             Request::Remove { node } => self.handle_remove(&node).await?,
@@ -196,10 +197,7 @@ impl Supervisor {
                 node,
                 corruption,
                 file,
-            } => {
-                self.corrupt_file(&self.parse_node(&node)?, corruption, &file)
-                    .await?
-            }
+            } => self.corrupt_file(&node, corruption, &file).await?,
         };
         Ok(Reply::Done(message))
     }
@@ -214,10 +212,10 @@ impl Supervisor {
 
     async fn handle_kill(
         self: &Arc<Self>,
-        node: &str,
+        node: &NodeName,
         for_ms: Option<u64>,
     ) -> Result<String, SupervisorError> {
-        let slot = self.slot(&self.parse_node(node)?)?;
+        let slot = self.slot(node)?;
         let generation = {
             let mut slot = slot.lock().await;
             slot.kill().await?;
@@ -228,49 +226,46 @@ impl Supervisor {
         Ok(format!("{node} is killed"))
     }
 
-    async fn handle_restart(&self, node: &str) -> Result<String, SupervisorError> {
-        let name = self.parse_node(node)?;
+    async fn handle_restart(&self, node: &NodeName) -> Result<String, SupervisorError> {
         // A node that is down has no keys in memory to lose, so it needs no checks.
-        if self.check_process(&name).await.is_ok() {
+        if self.check_process(node).await.is_ok() {
             let override_hint = "kill the node with `keyrum cluster kill`";
-            self.check_keys_saved(Some(&name.region), override_hint)
+            self.check_keys_saved(Some(&node.region), override_hint)
                 .await?;
-            self.check_can_restart(&name).await?;
+            self.check_can_restart(node).await?;
         }
-        self.slot(&name)?.lock().await.restart().await?;
+        self.slot(node)?.lock().await.restart().await?;
         self.write_run_file()?;
-        self.wait_until_up(&name).await?;
-        Ok(format!("{name} has restarted"))
+        self.wait_until_up(node).await?;
+        Ok(format!("{node} has restarted"))
     }
 
     async fn handle_pause(
         self: &Arc<Self>,
-        node: &str,
+        node: &NodeName,
         for_ms: Option<u64>,
     ) -> Result<String, SupervisorError> {
-        let slot = self.slot(&self.parse_node(node)?)?;
+        let slot = self.slot(node)?;
         let mut locked = slot.lock().await;
         locked.pause().await?;
         self.undo_later(slot.clone(), locked.generation, for_ms);
         Ok(format!("{node} is paused"))
     }
 
-    async fn handle_resume(&self, node: &str) -> Result<String, SupervisorError> {
-        let name = self.parse_node(node)?;
-        self.slot(&name)?.lock().await.resume()?;
-        self.apply_fault_rules(&name).await;
+    async fn handle_resume(&self, node: &NodeName) -> Result<String, SupervisorError> {
+        self.slot(node)?.lock().await.resume()?;
+        self.apply_fault_rules(node).await;
         Ok(format!("{node} has resumed"))
     }
 
-    async fn handle_remove(&self, node: &str) -> Result<String, SupervisorError> {
-        let name = self.parse_node(node)?;
-        if self.data_dir().node(&name).is_none() {
+    async fn handle_remove(&self, node: &NodeName) -> Result<String, SupervisorError> {
+        if self.data_dir().node(node).is_none() {
             return Err(self.no_such_node(node));
         }
-        self.remove_node(&name).await?;
-        let data = self.data_dir().node_dir(&name);
+        self.remove_node(node).await?;
+        let data = self.data_dir().node_dir(node);
         Ok(format!(
-            "{name} is removed; its data remains in {}",
+            "{node} is removed; its data remains in {}",
             data.display()
         ))
     }

@@ -120,7 +120,7 @@ async fn add_node(args: &cli::AddNode) -> Result<(), Failure> {
     if args.address.is_some() {
         return Err(ClusterError::MultiHostOnly { flag: "--address" }.into());
     }
-    let node = args.node.to_string();
+    let node = args.node.clone();
     print_line(&cluster.execute(Request::Add { node }).await?)
 }
 
@@ -130,7 +130,6 @@ async fn remove_node(args: &RemoveNode) -> Result<(), Failure> {
     if cluster.is_multi_host() {
         return print_line(&multi_host::remove(cluster.directory(), &node).await?);
     }
-    let node = node.to_string();
     print_line(&cluster.execute(Request::Remove { node }).await?)
 }
 

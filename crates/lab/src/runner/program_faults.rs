@@ -26,7 +26,7 @@ struct TrackerState {
     /// The numbers of the lab's own faults.
     lab_fault_numbers: BTreeSet<u64>,
     /// How often the lab has killed or paused each node.
-    lab_stops: BTreeMap<(String, StopKind), u64>,
+    lab_stops: BTreeMap<(NodeName, StopKind), u64>,
     /// How far the lab has advanced each Region's clock.
     lab_clock_advances_ms: BTreeMap<String, u64>,
     windows: Vec<FaultWindow>,
@@ -34,9 +34,9 @@ struct TrackerState {
     /// endpoint or mock key store that implements the fault.
     active_faults: BTreeMap<(u64, String), usize>,
     /// The indexes in `windows` of the program's kills and pauses that have not ended, by node.
-    active_stops: BTreeMap<(String, StopKind), usize>,
+    active_stops: BTreeMap<(NodeName, StopKind), usize>,
     /// How many of the program's kills and pauses of each node already have a window.
-    recorded_stops: BTreeMap<(String, StopKind), u64>,
+    recorded_stops: BTreeMap<(NodeName, StopKind), u64>,
     /// How much of the program's advance of each Region's clock already has a window.
     recorded_clock_advances_ms: BTreeMap<String, u64>,
 }
@@ -72,9 +72,9 @@ impl ProgramFaults {
     }
 
     /// Registers that the lab is about to kill or pause a node.
-    pub(super) fn register_lab_stop(&self, node: &str, stop: StopKind) {
+    pub(super) fn register_lab_stop(&self, node: &NodeName, stop: StopKind) {
         let mut state = self.0.borrow_mut();
-        *state.lab_stops.entry((node.to_owned(), stop)).or_default() += 1;
+        *state.lab_stops.entry((node.clone(), stop)).or_default() += 1;
     }
 
     /// Registers that the lab is about to advance a Region's clock.
@@ -217,7 +217,7 @@ impl TrackerState {
             (StopKind::Killed, process.kills, FaultKind::Crash),
             (StopKind::Paused, process.pauses, FaultKind::Pause),
         ] {
-            let key = (node.to_string(), stop);
+            let key = (node.clone(), stop);
             let by_lab = self.lab_stops.get(&key).copied().unwrap_or(0);
             let recorded = self.recorded_stops.entry(key.clone()).or_default();
             if count > by_lab + *recorded {
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn the_labs_own_faults_are_not_attributed_to_the_program() {
         let program_faults = ProgramFaults::default();
-        program_faults.register_lab_stop("us-east-1/2", StopKind::Killed);
+        program_faults.register_lab_stop(&"us-east-1/2".parse().unwrap(), StopKind::Killed);
         program_faults.register_lab_clock_advance("us-east-1", 5_000);
         let observe = |condition: &str, kills, at_us| {
             program_faults
