@@ -63,6 +63,36 @@ async fn policy(kms: &Client, key: &str) -> Value {
     serde_json::from_str(response.policy().unwrap()).unwrap()
 }
 
+/// Catches a short name that is rejected as a key's user, or that is written into the policy instead of its ARN.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_user_can_have_a_short_name() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let create = RawRequest::sts("Version=2010-05-08&Action=CreateUser&UserName=ada&Path=/team/");
+    create.send(&dev.ready.endpoint).await.unwrap();
+    let kms = client(&dev);
+    let key = kms
+        .create_key()
+        .send()
+        .await
+        .unwrap()
+        .key_metadata
+        .unwrap()
+        .key_id;
+    page.go(&key_address(&key));
+    page.press("Add a user").await;
+    page.enter("IAM user or role", "ada").await;
+    let arn = format!("arn:aws:iam::{ACCOUNT}:user/team/ada");
+    page.expect_text_in("dialog ins", &arn).await;
+    page.confirm().await;
+    assert_eq!(
+        policy(&kms, &key).await["Statement"][1]["Principal"]["AWS"],
+        arn
+    );
+}
+
 /// Catches a wizard that loses input between its steps, or that gives a key a different policy than the AWS console
 /// does.
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@ import { afterReading, openDialog } from './dialog.js';
 import { diff } from './diff.js';
 import { fill, h } from './dom.js';
 import { PRINCIPAL, jsonError, withUser } from './policy.js';
+import { acceptShortNames } from './principal-input.js';
 import { RequestError, kms, requestError, show } from './server.js';
 import { check, field } from './widgets.js';
 
@@ -90,16 +91,16 @@ export const editPolicy = (subject) => afterReading(async (signal) => {
  */
 export const addUser = (subject) => afterReading(async (signal) => {
   let base = await readPolicy(subject, signal);
-  const name = h('input', { required: true, pattern: `\\s*(${PRINCIPAL}|[0-9]{12})\\s*`, spellcheck: false, list: 'principals' });
+  const name = h('input', { required: true, spellcheck: false, list: 'principals' });
   const suggestions = h('datalist', { id: 'principals' });
   const [conflict, changes] = [h('div', { class: 'conflict' }), h('div')];
-  const policy = () => withUser(base, subject.region, subject.metadata, name.value.trim());
+  const policy = () => withUser(base, subject.region, subject.metadata, principal());
   const compare = () => fill(changes, name.validity.valid && diff('Changes to save', base, policy()));
-  name.addEventListener('input', compare);
+  const principal = acceptShortNames(name, { region: subject.region, pattern: `${PRINCIPAL}|[0-9]{12}`, onChange: compare });
   openDialog({
     title: 'Add a key user', verb: 'Add', large: true,
     words: 'The principal is added to the key policy statements that allow use of the key. All other statements stay as they are.',
-    body: [field('IAM user or role, or another AWS account', name, 'An ARN or a 12-digit account ID. For an account, its IAM policies decide which principals can use the key'), suggestions, conflict, changes],
+    body: [field('IAM user or role, or another AWS account', name, 'A name such as role/app, an ARN or a 12-digit account ID. For an account, its IAM policies decide which principals can use the key'), suggestions, conflict, changes],
     command: () => (name.validity.valid ? kmsCommand(putCall(subject, policy())) : undefined),
     run: (canceled) => writePolicy(subject, base, policy(), canceled, (current) => {
       fill(conflict, diff('Changes by the other client', base, current));

@@ -39,7 +39,9 @@ export const explanation = (why) => h('div', { class: 'why' },
 function verdict(result) {
   const [colour, word] = result.allowed === null ? ['pending', 'Not evaluated'] : result.allowed ? ['good', 'Allowed'] : ['bad', 'Denied'];
   const prefix = result.allowed === null ? 'The request fails before authorization is checked: ' : result.allowed ? 'The request is authorized, but fails for another reason: ' : '';
-  return [h('p', { class: `verdict ${colour}` }, word), result.message ? h('p', null, prefix, result.message) : null, explanation(result)];
+  return [h('p', { class: `verdict ${colour}` }, word), result.message ? h('p', null, prefix, result.message) : null,
+    result.not_evaluated?.map((/** @type {string} */ line) => h('p', { class: 'soft' }, `Not evaluated: ${line}`)),
+    explanation(result)];
 }
 
 /**
@@ -158,7 +160,7 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
     h('p', { class: 'soft lead' }, `Check whether a principal is allowed to call an operation in ${region}, and why. Keyrum evaluates the request as a dry run and changes nothing.`),
     parameters.has('omitted') && h('p', { class: 'note' }, `The original request also had ${parameters.get('omitted')}, which Keyrum does not record. Add it to the other request parameters if it matters.`),
     h('div', { class: 'asking' }, h('form', { class: 'card question', onsubmit, oninput },
-      field('Principal', who, 'A user, a role, or a service such as sns.amazonaws.com'), field('Operation', what), field('Key', which),
+      field('Principal', who, 'A name such as app or role/app, an ARN, or a service such as sns.amazonaws.com'), field('Operation', what), field('Key', which),
       field('Through a service', via), field('Source ARN', source, 'The resource for which a service makes the call'),
       field('Encryption context', context, 'One name=value pair per line'),
       field('Condition keys', conditions, 'One name=value pair per line'), field('Other request parameters', other, 'A JSON object'), people, operations,

@@ -6,6 +6,7 @@ import { diff } from './diff.js';
 import { fill, h, redraw } from './dom.js';
 import { SPECS, configure, creationCalls, generatedPolicy, isStored, originsOf } from './draft.js';
 import { PRINCIPAL, jsonError } from './policy.js';
+import { acceptShortNames } from './principal-input.js';
 import { address } from './route.js';
 import { show, whoAmI } from './server.js';
 import { watch } from './store.js';
@@ -132,19 +133,20 @@ function principals({ region, save, beforeLeave, signal }, chosen, { label, patt
     }, 'Remove'))));
   }
   const add = () => {
-    const name = input.value.trim();
+    const name = entered();
     if (!name || !input.validity.valid) return;
     input.value = '';
     set(name, true);
   };
   const input = h('input', {
-    pattern: `\\s*(${pattern})\\s*`, spellcheck: false,
+    pattern: offersDeclared ? '.*' : `\\s*(${pattern})\\s*`, spellcheck: false,
     onkeydown: (/** @type {KeyboardEvent} */ event) => {
       if (event.key !== 'Enter' || !input.value) return;
       event.preventDefault();
       if (input.reportValidity()) add();
     },
   });
+  const entered = offersDeclared ? acceptShortNames(input, { region, pattern }) : () => input.value.trim();
   beforeLeave(add);
   draw();
   if (offersDeclared) {

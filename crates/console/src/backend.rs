@@ -16,6 +16,7 @@ use keyrum_control::admin_client::AdminClient;
 use keyrum_control::api::ClockAdvance;
 use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::discovery::leader::OrLeader;
+use keyrum_control::explain::explain;
 use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
 use keyrum_control::{ControlError, history, status};
@@ -24,7 +25,7 @@ use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_peers::faults::{Direction, NodeOrRegion};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::RequestFeed;
-use keyrum_types::Region;
+use keyrum_types::{PrincipalName, Region};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -143,7 +144,10 @@ impl Backend {
                 let proxy_page = |query| self.proxy_feed.page(query, self.world.clock.now()).ok();
                 node_queries::recent_calls(proxy_page, self.admin_clients().await?, query).await
             }
-            "people" => self.principals(optional_parameter(query, "region")?).await,
+            "people" => Ok(
+                json!({ "people": self.principals(optional_parameter(query, "region")?).await? }),
+            ),
+            "principal" => self.resolve_principal(query).await,
             "stand-ins" => Ok(self.mock_stores.clone()),
             _ => Err(not_found(view)),
         }
@@ -191,9 +195,10 @@ impl Backend {
             "links" => self.inject_link_fault(parse_body(body)?).await,
             "explain" => {
                 let request: node_queries::ExplainRequest = parse_body(body)?;
-                request
-                    .explain(&self.best_node(&request.region).await?)
-                    .await
+                let cluster = self.cluster.find().await?;
+                Ok(json!(
+                    explain(&cluster, &request.region, request.question).await?
+                ))
             }
             _ => Err(not_found(action)),
         }
@@ -222,9 +227,29 @@ impl Backend {
         Ok(admins.into_values().collect())
     }
 
+    /// Returns the `arn` of the user or role with a name, or else the `problem` to show at the field that has the name.
+    async fn resolve_principal(&self, query: &Query) -> JsonResult {
+        let arns = self
+            .principals(optional_parameter(query, "region")?)
+            .await?;
+        let name = query
+            .get("name")
+            .map_or("", String::as_str)
+            .parse::<PrincipalName>();
+        Ok(match name.and_then(|name| name.resolve(&arns)) {
+            Ok(name @ (PrincipalName::User(_) | PrincipalName::Role(_))) => {
+                json!({ "arn": arns.iter().find(|arn| name.matches(arn)) })
+            }
+            Ok(name) => {
+                json!({ "problem": format!("{name} is not a user or role; enter its ARN") })
+            }
+            Err(error) => json!({ "problem": error.to_string() }),
+        })
+    }
+
     /// Returns the declared users and roles, which a policy can name. They come from the given Region, or else from the
     /// first Region that responds.
-    async fn principals(&self, region: Option<Region>) -> JsonResult {
+    async fn principals(&self, region: Option<Region>) -> Result<Vec<String>, HttpError> {
         let regions = match region {
             Some(region) => vec![region],
             None => self.cluster.find().await?.order,
@@ -236,12 +261,7 @@ impl Backend {
             let Ok(declared) = admin.identities().await else {
                 continue;
             };
-            let principals = declared
-                .accounts
-                .iter()
-                .flat_map(|account| account.principals());
-            let arns: Vec<_> = principals.map(|principal| &principal.arn).collect();
-            return Ok(json!({ "people": arns }));
+            return Ok(declared.principal_arns());
         }
         let message = "cannot list the identities, because no node responds";
         Err(HttpError(503, message.to_owned()))

@@ -106,6 +106,7 @@ const FILES: &[(&str, &str)] = page_files![
     "past.js",
     "policy-edit.js",
     "policy.js",
+    "principal-input.js",
     "protocol.js",
     "regions.js",
     "replicate.js",

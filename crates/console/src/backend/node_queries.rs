@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::http::JsonResult;
 use keyrum_server::FeedPage;
+use keyrum_server::explain::Question;
 use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,14 +18,7 @@ const CALLS_MAX: usize = 100;
 #[derive(Deserialize)]
 pub(super) struct ExplainRequest {
     pub(super) region: Region,
-    question: Value,
-}
-
-impl ExplainRequest {
-    /// Has a node evaluate the request, and returns its decision with an explanation.
-    pub(super) async fn explain(&self, admin: &AdminClient) -> JsonResult {
-        Ok(json!(admin.explain(&self.question).await?))
-    }
+    pub(super) question: Question,
 }
 
 /// Returns the most recent requests of the proxy and of all nodes, merged by time. The proxy counts as the first node.
