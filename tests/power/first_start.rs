@@ -115,7 +115,8 @@ impl Drop for Start {
 /// Returns the endpoint of a cluster that is ready, or else the output of its start.
 fn endpoint(dir: &Path) -> Result<String, String> {
     let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
-    let ready: Value = serde_json::from_str(&read("ready")).map_err(|_| read("output"))?;
+    let ready: Value = serde_json::from_str(&read("ready"))
+        .map_err(|_| format!("the start: {}", read("output")))?;
     Ok(ready["endpoint"].as_str().unwrap().to_owned())
 }
 
@@ -140,7 +141,7 @@ async fn interrupt(mode: &Mode, dir: &Path, interruption: Interruption, point: u
             endpoint(dir).map(drop)
         }
     };
-    wait::until_ok("the end of the first start", wait::LONG, has_ended).await;
+    wait::until_ok(wait::LONG, has_ended).await;
     if !is_interrupted() {
         return false;
     }
@@ -166,8 +167,8 @@ fn has_processes(dir: &Path) -> bool {
 /// Starts the cluster again, and checks that all nodes are healthy and that the Regions reach each other.
 async fn restart(mode: &Mode, dir: &Path, context: &str) {
     let _start = Start::spawn(mode, dir, Vec::new());
-    let endpoint = wait::until_ok(context, wait::LONG, async || endpoint(dir)).await;
-    wait::until_ok(context, wait::LONG, async || {
+    let endpoint = wait::until_ok(wait::LONG, async || endpoint(dir)).await;
+    wait::until_ok(wait::LONG, async || {
         let mut status = tokio::process::Command::new(keyrum());
         status
             .args(["cluster", "status", "--check", "--data"])
@@ -177,7 +178,7 @@ async fn restart(mode: &Mode, dir: &Path, context: &str) {
             .status
             .success()
             .then_some(())
-            .ok_or(format!("{output:?}"))
+            .ok_or(format!("{context}: {output:?}"))
     })
     .await;
     let kms = sdk::client(&endpoint, FIRST_REGION, "test");
