@@ -107,6 +107,39 @@ async fn a_denied_call_is_explained() {
     page.assert_no_errors();
 }
 
+/// Catches a denied call whose explanation says "Allowed", because it evaluates the current policy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_denial_under_a_lag_shows_the_old_policy() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let allow = json!({ "Effect": "Allow", "Principal": { "AWS": ACCOUNT }, "Action": "kms:*", "Resource": "*" });
+    let deny = json!({ "Sid": "OldDeny", "Effect": "Deny", "Principal": "*", "Action": "kms:DisableKey", "Resource": "*" });
+    let policy = |statements: &[&Value]| {
+        json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
+    };
+    let kms = client(&dev);
+    let created = kms
+        .create_key()
+        .policy(policy(&[&allow, &deny]))
+        .send()
+        .await;
+    let key = created.unwrap().key_metadata.unwrap().key_id;
+    let mut lag = RawRequest::keyrum_route("POST", "faults");
+    lag.body = r#"{"fault":"lag"}"#.into();
+    assert_eq!(lag.send(&dev.ready.endpoint).await.unwrap().status, 200);
+    let put = kms.put_key_policy().key_id(&key).policy(policy(&[&allow]));
+    put.send().await.unwrap();
+    kms.disable_key().key_id(&key).send().await.unwrap_err();
+    page.press("Calls").await;
+    page.press("Why was DisableKey denied").await;
+    for text in ["old state of a lag", "Not allowed", "OldDeny"] {
+        page.expect_text(text).await;
+    }
+    page.assert_no_errors();
+}
+
 /// Catches a "What if" view that evaluates a different request than the denied one, because it drops the encryption
 /// context, another parameter, the alias, or the properties of the connection or session. Also catches a plaintext that
 /// appears in the page's URL.

@@ -8,7 +8,7 @@ use keyrum_tests::sdk::FIRST_REGION;
 use keyrum_tests::{Cluster, ClusterSpec, Dev, wait};
 use serde_json::{Value, json};
 
-const IDENTITIES: &str = concat!(
+pub(super) const IDENTITIES: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../cluster-config/identities.toml"
 );

@@ -4,6 +4,7 @@
 mod command_line;
 mod contract;
 mod controlled_cluster;
+mod decisions;
 mod deterministic;
 mod discovery;
 mod gitignore;

@@ -223,7 +223,7 @@ pub fn decide(
     resource: &ResourceSide<'_>,
 ) -> Result<Permit, Denied> {
     let result = evaluate(request, identity, resource);
-    evidence::record(|| evidence::gather(request, identity, resource, result));
+    evidence::record(|| evidence::gather_evidence(request, identity, resource, result));
     match result {
         Ok(()) => Ok(Permit::new(request.action)),
         Err(reason) => Err(Denied {

@@ -46,6 +46,13 @@ pub struct EvaluatedStatement {
     pub unmet: Option<UnmetRequirement>,
 }
 
+impl EvaluatedStatement {
+    /// Returns whether this is a Deny that applies. The first such statement of a decision is the deciding one.
+    pub fn denies(&self) -> bool {
+        self.is_deny && self.unmet.is_none()
+    }
+}
+
 /// Identifies one of the policies that a decision evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PolicySource {
@@ -112,7 +119,7 @@ pub(crate) fn record(evidence: impl FnOnce() -> Evidence) {
 }
 
 /// Builds the evidence for a decision by evaluating each statement of its policies.
-pub(crate) fn gather(
+pub fn gather_evidence(
     request: &AuthorizationRequest<'_>,
     identity: &IdentitySide<'_>,
     resource: &ResourceSide<'_>,
@@ -120,13 +127,19 @@ pub(crate) fn gather(
 ) -> Evidence {
     let owner = resource.owner().unwrap_or(request.requester.account);
     let view = RequestView::new(request, owner);
-    let mut statements = Vec::new();
+    let mut statements: Vec<EvaluatedStatement> = Vec::new();
     let mut add_statements = |policy: &Policy, source: PolicySource, view: &RequestView<'_>| {
         let numbered = policy.statements().iter().enumerate();
         let evaluated = numbered
             .filter_map(|(index, statement)| evaluate_statement(statement, index, source, view));
-        let remaining = STATEMENTS_MAX.saturating_sub(statements.len());
-        statements.extend(evaluated.take(remaining));
+        for statement in evaluated {
+            // The deciding Deny is reported even beyond the limit.
+            let is_deciding =
+                statement.denies() && !statements.iter().any(EvaluatedStatement::denies);
+            if statements.len() < STATEMENTS_MAX || is_deciding {
+                statements.push(statement);
+            }
+        }
     };
     for (index, policy) in identity.policies.iter().enumerate() {
         add_statements(policy, PolicySource::Identity(index), &view);

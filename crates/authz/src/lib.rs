@@ -43,7 +43,7 @@ mod wording;
 pub use decide::{GrantMatch, IdentitySide, KeyPolicy, ResourceSide, decide, locks_out};
 pub use decision::{Denied, DeniedReason, DeniedResource, Permit, Principal, authorize};
 pub use evidence::{
-    EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence,
+    EvaluatedStatement, Evidence, PolicySource, UnmetRequirement, collect_evidence, gather_evidence,
 };
 pub use grant_constraints::{
     Constraints, allows_child_grant, at_least_as_strict, checks_encryption_context,

@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyrum_peers::{CallError, RpcKind};
-use keyrum_runtime::{Span, deadline_within, span_time};
+use keyrum_runtime::{Span, deadline_within, lock, span_time};
 use keyrum_state::{
-    Applied, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal, Refusal, command,
+    Applied, AuthorizationTrace, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal,
+    Refusal, command,
 };
 use keyrum_types::{LogIndex, NodeId, SealedMaterial, UnixMillis};
 use openraft::errors::{ClientWriteError, RaftError};
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 use crate::election::leader_change::until_new_leader;
 use crate::group::{Group, Inner};
 use crate::raft::types::{ApplyResult, EncodedProposal};
+use crate::state_machine::denials::APPLY_WAIT;
 use crate::state_machine::digest_check::DigestResponse;
 
 /// How long a proposal may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -128,6 +130,19 @@ impl Group {
                 outcome => return Ok(ProposalResult { index, outcome }),
             }
         }
+    }
+
+    /// Returns the authorization of a denied command that this node proposed, at most once. Returns `None` if this node
+    /// does not apply the entry at `index` in time, or has applied it long ago.
+    pub async fn trace_denied_entry(&self, index: LogIndex) -> Option<AuthorizationTrace> {
+        let mut applied = self.applied();
+        let reached = applied.wait_for(|applied| *applied >= index);
+        tokio::time::timeout_at(deadline_within(APPLY_WAIT), reached)
+            .await
+            .ok()?
+            .ok()?;
+        let denied = lock(&self.inner.shared.denials).take(index)?;
+        Some(denied.trace())
     }
 
     /// Lets the Region's clock follow the voters' clocks however far they have jumped. Called on an operator's request.

@@ -4,6 +4,7 @@
 //! Each batch of entries becomes visible in three steps: readers see it first, then the history stores its events, and
 //! only then do its proposers get their results.
 
+pub(crate) mod denials;
 pub(crate) mod digest_check;
 pub(crate) mod shared;
 pub(crate) mod view;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
 use keyrum_peers::codec;
-use keyrum_runtime::{Blocking, span_time};
+use keyrum_runtime::{Blocking, lock, span_time};
 use keyrum_state::{Applied, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State};
 use keyrum_store::{LogRow, Store};
 use keyrum_types::{LogIndex, NodeId, Region, Switches};
@@ -102,6 +103,8 @@ impl StateMachine {
         let started = span_time();
         let mut has_messages = false;
         let mut live = self.shared.lock_for_update();
+        let mut denials = lock(&self.shared.denials);
+        denials.expire(live.index());
         for DecodedEntry {
             id,
             payload,
@@ -113,6 +116,9 @@ impl StateMachine {
                 Payload::Blank => None,
                 Payload::Proposal(proposal) => {
                     let applied = apply_proposal(&mut live.state, &proposal, self.switches)?;
+                    if proposal.request.node == self.shared.node {
+                        denials.record(id.index, &proposal, &applied, &live.state);
+                    }
                     has_messages |= applied.outcome.iter().flatten().any(may_queue_message);
                     context = Some(EntryContext {
                         proposal: *proposal,

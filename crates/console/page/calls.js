@@ -17,6 +17,14 @@ const HEADINGS = ['Time', 'Operation', 'Key', 'Principal', 'Result', 'Latency'];
 
 const RESULTS = [['', 'All results'], ['ok', 'Succeeded'], ['failed', 'Failed'], ['denied', 'Denied']];
 
+const STALE = 'This call read a state that can lack recent writes. What if evaluates the current state, so its verdict can differ.';
+
+/**
+ * Returns how the node read the state for a call.
+ * @param {any} call
+ */
+const view = (call) => (call.lag ? 'old state of a lag' : call.read_mode);
+
 /**
  * Returns the button and the row that explain a denied request.
  * @param {any} call
@@ -32,7 +40,7 @@ function denial(call) {
     try {
       // The explanation is recorded after the response, and so perhaps after the row was drawn.
       call.why ??= (await show('calls', { number: call.number })).calls[0]?.why;
-      fill(cell, h('p', null, call.message),
+      fill(cell, h('p', null, call.message), call.read_mode === 'eventual' && h('p', { class: 'note' }, STALE),
         call.why ? explanation(call.why) : h('p', { class: 'soft' }, 'No explanation was recorded, because too many calls were denied at the same time.'),
         // Without the recorded request, What if would evaluate a different one.
         call.why?.question && h('a', { class: 'button', href: whatIfAddress(call.region, call.why.question) }, 'Ask what if'));
@@ -53,9 +61,10 @@ function callRows(call) {
   const error = denied ? [h('span', { class: 'bad' }, 'Denied '), denied.button] : [h('span', { class: 'bad' }, call.error), h('small', null, message)];
   return [h('tr', null,
     h('td', null, h('time', null, clock(call.at_ms))),
-    h('th', { scope: 'row' }, breakable(call.operation), h('small', null, call.region)),
-    h('td', { class: 'text' }, h('code', null, call.key || '–')),
+    h('th', { scope: 'row' }, breakable(call.operation), h('small', null, [call.region, view(call)].filter(Boolean).join(', '))),
+    h('td', { class: 'text' }, h('code', null, call.key || '–'), call.destination_key && h('small', null, `to ${call.destination_key}`)),
     h('td', { class: 'text' }, call.principal || 'Unknown',
+      call.via_service && h('small', null, `through ${call.via_service}`), call.source_arn && h('small', null, `for ${call.source_arn}`),
       call.undeclared_role && h('small', { class: 'bad' }, 'Undeclared role: no IAM policy limits it'), h('small', { class: 'agent', title: call.agent }, call.agent)),
     h('td', { class: 'text' }, call.error ? error : h('span', { class: 'good' }, 'Succeeded')),
     h('td', null, duration(call.took_us / 1000))), ...(denied ? [denied.row] : [])];

@@ -23,6 +23,8 @@ pub(crate) struct Monitors {
     pub(crate) metrics: Arc<RequestMetrics>,
     /// The recent requests, which operators can watch.
     pub(crate) feed: Option<RequestFeed>,
+    /// Whether the endpoint has a call log, for which each response to a KMS call must have the node's decision.
+    pub(crate) logs_calls: bool,
 }
 
 /// Takes requests to the nodes. Choosing a node and failing over are the executor's own concerns.
@@ -52,6 +54,9 @@ pub(crate) trait Executor: Send + Sync + 'static {
 
     /// Returns the readiness of a listener without hooks, or `None` if it has none to report.
     fn readiness(&self) -> impl Future<Output = Option<HookResponse>> + Send;
+
+    /// Returns whether the sender of a logged call gets the node's decision too.
+    fn shares_decision(&self, request: &ApiRequest<'_>) -> bool;
 
     /// Returns the console's feed that this executor fills.
     fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keyrum_runtime::BoxFuture;
 use keyrum_server::ApiRequest;
+use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::{EventStream, Handler, IncomingRequest, error_response};
 use keyrum_server::metrics::{self, RequestTimer};
 use keyrum_server::paths::LOCALSTACK_RESET;
@@ -59,6 +60,7 @@ impl<B: Executor> FrontEnd<B> {
     /// Applies these API faults to requests, and records the KMS requests in the faults' call log.
     pub fn with_api_faults(mut self, api_faults: Arc<ApiFaults>) -> Self {
         self.api_faults = Some(api_faults);
+        self.monitors.logs_calls = true;
         self
     }
 
@@ -123,10 +125,14 @@ impl<B: Executor> Handler for FrontEnd<B> {
                 }
             };
             let meets_faults = console.is_none() || console::meets_api_faults(&request);
-            match self.api_faults.as_ref().filter(|_| meets_faults) {
+            let mut response = match self.api_faults.as_ref().filter(|_| meets_faults) {
                 Some(faults) => faults.intercept(&request, executor, monitors).await,
                 None => executor.execute(&request, monitors).await,
+            };
+            if monitors.logs_calls && !executor.shares_decision(&request) {
+                response.headers_mut().remove(&DECISION_HEADER);
             }
+            response
         })
     }
 

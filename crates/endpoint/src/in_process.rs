@@ -46,6 +46,8 @@ pub struct EndpointSettings {
     pub weakest_read_mode: ReadMode,
     /// The credentials that the endpoint accepts.
     pub credentials: AcceptedCredentials,
+    /// Whether the nodes belong to a test cluster. No other node reports its decisions.
+    pub is_test_cluster: bool,
 }
 
 /// The HTTP handler that serves the KMS API and subsets of the STS and IAM APIs for the nodes in this process.
@@ -281,6 +283,10 @@ impl Executor for LocalNodes {
     async fn readiness(&self) -> Option<HookResponse> {
         let status = self.node_metrics.as_ref()?.own_status()?;
         Some(health::node_readiness(&status))
+    }
+
+    fn shares_decision(&self, request: &ApiRequest<'_>) -> bool {
+        self.asked_detail(request).is_some()
     }
 
     fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed {

@@ -23,6 +23,7 @@ use keyrum_endpoint::route::classify;
 use keyrum_lab::runner::recording_endpoint::body_bytes;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
+use keyrum_server::decision::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
 use keyrum_server::http::client::exchange;
 use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, cancellable};
 use keyrum_server::metrics::error_of;
@@ -150,7 +151,7 @@ impl Interceptor {
         let region = observed.summary.region.parse().ok();
         let ticket = self.effects.log.begin(request, region.as_ref());
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
-            self.effects.log.set_fault(ticket, FAULT_NUMBER);
+            self.effects.log.set_fault(ticket, request, FAULT_NUMBER);
         }
         let mut call = ApiCall {
             interceptor: self,
@@ -173,7 +174,7 @@ impl Interceptor {
         };
         call.has_response = true;
         if let Some(ticket) = ticket {
-            self.effects.log.end(ticket, &response);
+            self.effects.log.end(ticket, request, &response);
         }
         let (status, body) = (response.status(), json_body(&response).await);
         let sts_error = error_of(&response);
@@ -233,6 +234,11 @@ impl Interceptor {
             return json_response(&complete);
         }
         let mut parts = call.request.http.parts.clone();
+        // The recording endpoint in front of this handler removes the decision from the response.
+        parts
+            .headers
+            .entry(&ASKS_DECISION_HEADER)
+            .or_insert(Detail::Full.header_value());
         // A request that chooses its read mode does not lag.
         if call.is_exempt_from_lag {
             let header = parts.headers.entry("x-keyrum-consistency");
@@ -312,8 +318,13 @@ impl Interceptor {
                 return self.execute(call).await;
             }
             Fault::ShortPage => {
-                let complete = json_body(&self.execute(call).await).await;
-                let short = json_response(&page::shorten(&complete));
+                let mut short = self.execute(call).await;
+                let complete = json_body(&short).await;
+                let decision = short.headers_mut().remove(&DECISION_HEADER);
+                short = json_response(&page::shorten(&complete));
+                short
+                    .headers_mut()
+                    .extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
                 *lock(&self.effects.complete_page) = Some(complete);
                 lock(&self.observations).has_unread_page = true;
                 return short;
@@ -334,7 +345,7 @@ impl Interceptor {
             ),
             replaced,
         ) {
-            (Some(injected), _) => injected.respond(call.request, None),
+            (Some(injected), replaced) => injected.respond(call.request, replaced),
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
         }

@@ -413,6 +413,7 @@ pub fn endpoint_settings(topology: &Topology, read_mode: ReadMode) -> EndpointSe
         default_account: topology.account,
         consistency: read_mode,
         weakest_read_mode: topology.weakest_reads,
+        is_test_cluster: topology.test_clock,
         credentials: match topology.credentials {
             Credentials::Any => AcceptedCredentials::Any,
             Credentials::Declared => AcceptedCredentials::Declared,

@@ -3,15 +3,14 @@
 
 use std::future::ready;
 
-use hyper::body::Bytes;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{
     AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, TemporaryCredentials,
 };
 use keyrum_state::KeyRef;
 use keyrum_types::NodeId;
-use serde_json::Value;
 
+use crate::explain::{DeniedCall, ExplainedDenial};
 use crate::iam;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
@@ -81,13 +80,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns the explanation of why a request was denied.
-    fn explain(
-        &self,
-        _operation: &'static OperationModel,
-        _context: RequestContext,
-        _body: Bytes,
-    ) -> BoxFuture<'static, Value> {
-        Box::pin(ready(Value::Null))
+    fn explain(&self, _call: DeniedCall) -> BoxFuture<'static, ExplainedDenial> {
+        Box::pin(ready(ExplainedDenial::default()))
     }
 
     /// Fails if this node's Region rejects all IAM writes at the moment.

@@ -11,6 +11,7 @@ pub mod admin;
 mod api_request;
 pub mod audit;
 mod backend;
+pub mod decision;
 pub mod explain;
 pub mod http;
 pub mod iam;

@@ -4,8 +4,8 @@
 //! Recording a request costs one lock and a few strings, and an entry contains less than an audit record. The number of
 //! entries is bounded. Failed requests have their own buffer, so that successful ones cannot push them out.
 //!
-//! For a request that was denied access, the feed also stores an explanation. That is computed in the background, for
-//! at most four requests at a time.
+//! For a request that was denied access, the feed also stores an explanation. Unless the call log has needed it
+//! already, it is worded in the background, for at most four requests at a time.
 
 mod recorder;
 
@@ -16,10 +16,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyrum_runtime::lock;
-use keyrum_types::{KeyId, Region, UnixMillis};
+use keyrum_types::{KeyId, PrincipalName, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::decision::{CallFacts, truncate};
 pub use recorder::FeedRecorder;
 
 /// The maximum number of successful requests to keep.
@@ -102,6 +103,9 @@ struct FeedEntry {
     is_undeclared_role: bool,
     pub(crate) user_agent: String,
     key: RequestKey,
+    facts: CallFacts,
+    via_service: Option<String>,
+    source_arn: Option<String>,
     /// The error's name and message, if the request failed.
     error: Option<(&'static str, String)>,
     /// The explanation, if the request was denied access.
@@ -141,6 +145,8 @@ struct Filter {
     region: String,
     operation: String,
     principal: String,
+    /// The same filter, if it names a principal. A role then matches its sessions.
+    principal_name: Option<PrincipalName>,
     key: String,
     /// `ok`, `failed`, `denied`, or a part of an error's name.
     result: String,
@@ -163,10 +169,10 @@ impl RequestFeed {
 
     /// Stores an entry, and returns its sequence number.
     fn record(&self, mut entry: FeedEntry) -> u64 {
-        truncate(&mut entry.principal);
-        truncate(&mut entry.user_agent);
+        truncate(&mut entry.principal, TEXT_BYTES_MAX);
+        truncate(&mut entry.user_agent, TEXT_BYTES_MAX);
         if let RequestKey::Unresolved(text) = &mut entry.key {
-            truncate(text);
+            truncate(text, TEXT_BYTES_MAX);
         }
         let mut entries = lock(&self.0.entries);
         entries.count += 1;
@@ -268,7 +274,10 @@ impl Filter {
                 "number" => filter.number = Some(value.parse::<u64>().map_err(|_| not_a_number())?),
                 "region" => filter.region = text,
                 "operation" => filter.operation = text,
-                "principal" => filter.principal = text,
+                "principal" => {
+                    filter.principal = text;
+                    filter.principal_name = value.trim().parse().ok();
+                }
                 "key" => filter.key = text,
                 "result" => filter.result = text,
                 _ => return Err(format!("unknown query parameter {name}")),
@@ -294,7 +303,11 @@ impl Filter {
                 &self.region,
             )
             && contains(entry.operation, &self.operation)
-            && contains(&entry.principal, &self.principal)
+            && (contains(&entry.principal, &self.principal)
+                || self
+                    .principal_name
+                    .as_ref()
+                    .is_some_and(|name| name.matches(&entry.principal)))
             && (self.key.is_empty() || contains(&entry.key.text(), &self.key))
     }
 }
@@ -309,6 +322,11 @@ impl FeedEntry {
             "undeclared_role": self.is_undeclared_role,
             "agent": self.user_agent,
             "key": self.key.text(),
+            "destination_key": self.facts.destination_key.map(|key| key.id.to_string()),
+            "via_service": self.via_service,
+            "source_arn": self.source_arn,
+            "read_mode": self.facts.read_mode(),
+            "lag": self.facts.is_lagging(),
             "error": self.error.as_ref().map(|(code, _)| code),
             "message": self.error.as_ref().map(|(_, message)| message),
             "why": self.explanation.as_deref(),
@@ -319,14 +337,6 @@ impl FeedEntry {
             at_ms: self.at.0,
             details,
         }
-    }
-}
-
-fn truncate(text: &mut String) {
-    if text.len() > TEXT_BYTES_MAX {
-        let end = text.floor_char_boundary(TEXT_BYTES_MAX);
-        text.truncate(end);
-        text.push('…');
     }
 }
 

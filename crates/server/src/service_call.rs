@@ -17,6 +17,9 @@ static VIA_HEADER: HeaderName = HeaderName::from_static("x-keyrum-via-service");
 static PRINCIPAL_HEADER: HeaderName = HeaderName::from_static("x-keyrum-service-principal");
 static SOURCE_ARN_HEADER: HeaderName = HeaderName::from_static("x-keyrum-source-arn");
 
+/// The condition key for the resource on whose behalf a service calls.
+pub(crate) const SOURCE_ARN: &str = "aws:sourcearn";
+
 /// The value of `aws:SourceIp` for a call that a service makes. Any address of AWS's own network would do.
 const AWS_ADDRESS: Ipv4Addr = Ipv4Addr::new(72, 21, 192, 1);
 
@@ -101,7 +104,7 @@ impl<'a> ServiceCall<'a> {
                 SOURCE_ACCOUNT,
                 source_account(arn)?.unwrap_or(account).to_string(),
             );
-            set("aws:sourcearn", arn.to_owned());
+            set(SOURCE_ARN, arn.to_owned());
         }
         Ok(caller)
     }

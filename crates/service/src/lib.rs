@@ -103,6 +103,7 @@ pub use operations::sts::{
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
 pub use request::attestation::{RecipientInput, SecretOutput};
 pub use request::audit_trace::{AuditTrace, AuditTraceData};
+pub use request::call_trace::{CallTrace, UsedView};
 pub use request::dry_run::with_evidence;
 pub use request::pagination::{Page, PageRequest};
 pub use request::quota::RequestQuotas;

@@ -15,6 +15,7 @@ use keyrum_types::{LogIndex, Mechanism};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::faults::FaultEffects;
+use crate::request::call_trace::{UsedView, note_entry, note_view};
 use crate::request::policy_errors::PolicyTexts;
 use crate::secrets::Secrets;
 use crate::{RequestContext, ServiceError, Settings};
@@ -79,6 +80,7 @@ impl LogClient {
         if let Some(state) = self.faults.lagging_state(mode) {
             return Ok(state);
         }
+        note_view(UsedView::Read(mode));
         let span = Span::begin("read");
         let state = self.group.read(mode).await?;
         drop(span);
@@ -224,6 +226,7 @@ impl LogClient {
                 applied = group.propose(caller, now, command).await?;
             }
         }
+        note_entry(&applied);
         match applied.outcome {
             Ok(events) => Ok((applied.index, events)),
             Err(Refusal::OutcomeUnknown) => Err(ServiceError::OutcomeUnknown),

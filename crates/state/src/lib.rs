@@ -48,6 +48,7 @@ pub use authorization::condition_keys::{
 };
 pub use authorization::fallback::{ClaimedName, Enforcement, NoFallback};
 pub use authorization::resolved_caller::ResolvedCaller;
+pub use authorization::trace::{AuthorizationTrace, DeniedCheck};
 pub use clock::CLOCK_JUMP_MAX_MS;
 pub use command::{Command, DueRotation, Proposal, RequestId};
 pub use dedup::{NODES_MAX, OUTCOMES_PER_NODE_BYTES_MAX, REQUESTS_PER_NODE_MAX, WINDOWS_MAX};

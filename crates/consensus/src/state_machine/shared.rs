@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::raft::types::{LogId, StoredMembership};
 use crate::reads::recent_views::RecentViews;
+use crate::state_machine::denials::RecentDenials;
 use crate::state_machine::view::View;
 
 /// How many of the latest digests are kept for comparison with other nodes.
@@ -48,7 +49,8 @@ pub(crate) struct SharedState {
     pub(crate) snapshots_installed: watch::Sender<u64>,
     /// The number of keys in the state.
     pub(crate) key_count: AtomicU64,
-    node: NodeId,
+    pub(super) node: NodeId,
+    pub(crate) denials: Mutex<RecentDenials>,
     /// The highest start number that the state has recorded for this node, or 0 if there is none. A start number
     /// identifies one run of a node.
     pub(crate) newest_start_number: AtomicU64,
@@ -125,6 +127,7 @@ impl SharedState {
         let shared = Arc::new(Self {
             last_applied: Mutex::new(live.last_applied),
             live: Mutex::new(live),
+            denials: Mutex::default(),
             applying: AtomicBool::new(false),
             view: ArcSwapOption::empty(),
             index: AtomicU64::new(index),

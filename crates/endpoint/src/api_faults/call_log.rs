@@ -5,7 +5,7 @@
 //! reaching a node, and it never omits a call silently. Beyond 16 MiB it drops the oldest calls, but counts them by
 //! operation and Region so that a query can report an incomplete result.
 //!
-//! The log stores only request members that an audit record also contains.
+//! The log stores only request members that an audit record also contains, and what the node decided.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,6 +16,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_runtime::lock;
 use keyrum_server::ApiRequest;
+use keyrum_server::decision::{CallDecision, DECISION_HEADER};
 use keyrum_server::http::Breakage;
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
@@ -24,6 +25,9 @@ use serde::{Deserialize, Serialize};
 
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
 const BYTES_MAX: usize = 16 << 20;
+
+/// The memory limit for the nodes' decisions, in bytes. An allowed call needs about 150, and a denied one 1,000.
+const DECISION_BYTES_MAX: usize = 64 << 20;
 
 /// The maximum length of a logged key name or access key ID, in bytes. Longer ones are invalid.
 const NAME_BYTES_MAX: usize = 2048;
@@ -61,6 +65,9 @@ pub struct LoggedCall {
     pub error: Option<String>,
     /// The number of the injected fault that produced the response.
     pub fault: Option<u64>,
+    /// What the node decided. `None` if no node has authenticated the call and responded.
+    #[serde(default)]
+    pub decision: Option<Box<CallDecision>>,
 }
 
 /// Selects calls by operation and Region.
@@ -90,16 +97,56 @@ pub struct CallLog(Mutex<LogState>);
 
 #[derive(Default)]
 struct LogState {
-    /// The retained calls, oldest first, each with its size in bytes.
-    retained: VecDeque<(LoggedCall, usize)>,
+    /// The retained calls, oldest first.
+    retained: VecDeque<RetainedCall>,
     /// The total size of the retained calls.
     bytes: usize,
+    /// The total size of their decisions.
+    decision_bytes: usize,
     /// The number of calls since the endpoint started.
     total: u64,
     /// The value of `total` at the last reset.
     before_reset: u64,
     /// The number of dropped calls, by operation and Region.
     dropped: BTreeMap<(Cow<'static, str>, Option<Region>), u64>,
+}
+
+#[derive(Clone)]
+struct RetainedCall {
+    call: LoggedCall,
+    /// The size of `call`.
+    bytes: usize,
+    /// The decision as the node sent it, or nothing. Most calls are never listed, so it is decoded only then.
+    decision: Box<[u8]>,
+}
+
+impl RetainedCall {
+    /// Stores a copy of a response's decision. The header itself shares its buffer with the response's plaintext.
+    fn set_decision(&mut self, response: &Response<Full<Bytes>>) {
+        if let Some(decision) = response.headers().get(&DECISION_HEADER) {
+            self.decision = decision.as_bytes().into();
+        }
+    }
+
+    /// Takes `undeclared_role` from the session token if no node has reported on the call, because that field is older
+    /// than the decision and is documented for every call.
+    fn set_claimed_role(&mut self, request: &ApiRequest<'_>) {
+        if self.decision.is_empty() && self.call.undeclared_role.is_none() {
+            let role = request.claim().and_then(|claim| claim.undeclared_role());
+            self.call.undeclared_role = role.filter(|arn| arn.len() <= NAME_BYTES_MAX);
+            self.bytes += self.call.undeclared_role.as_ref().map_or(0, String::len);
+        }
+    }
+
+    fn decode(mut self) -> LoggedCall {
+        if let Some(decision) = CallDecision::decode(&self.decision) {
+            self.call
+                .undeclared_role
+                .clone_from(&decision.undeclared_role);
+            self.call.decision = Some(Box::new(decision.with_summary()));
+        }
+        self.call
+    }
 }
 
 impl CallFilter {
@@ -138,21 +185,19 @@ impl CallLog {
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
             access_key: claim.and_then(|claim| within_limit(claim.access_key())),
-            undeclared_role: claim.and_then(|claim| within_limit(&claim.undeclared_role()?)),
+            undeclared_role: None,
             status: None,
             error: None,
             fault: None,
+            decision: None,
         }))
     }
 
-    /// Numbers and appends a call, drops the oldest calls beyond [`BYTES_MAX`], and returns the call's ticket.
+    /// Numbers and appends a call, drops the oldest calls beyond the limits, and returns the call's ticket.
     fn push(&self, mut call: LoggedCall) -> u64 {
         let context = call.encryption_context.iter().flatten();
         let texts = context.flat_map(|(name, value)| [name, value]);
-        let texts = texts
-            .chain(&call.key)
-            .chain(&call.access_key)
-            .chain(&call.undeclared_role);
+        let texts = texts.chain(&call.key).chain(&call.access_key);
         let bytes = size_of::<LoggedCall>()
             + texts
                 .map(|text| size_of::<String>() + text.len())
@@ -161,20 +206,25 @@ impl CallLog {
         log.total += 1;
         call.number = log.total - log.before_reset;
         log.bytes += bytes;
-        log.retained.push_back((call, bytes));
-        while log.bytes > BYTES_MAX
-            && let Some((oldest, bytes)) = log.retained.pop_front()
+        log.retained.push_back(RetainedCall {
+            call,
+            bytes,
+            decision: Box::default(),
+        });
+        while (log.bytes > BYTES_MAX || log.decision_bytes > DECISION_BYTES_MAX)
+            && let Some(oldest) = log.retained.pop_front()
         {
-            log.bytes -= bytes;
+            log.bytes -= oldest.bytes;
+            log.decision_bytes -= oldest.decision.len();
             *log.dropped
-                .entry((oldest.operation, oldest.region))
+                .entry((oldest.call.operation, oldest.call.region))
                 .or_default() += 1;
         }
         log.total
     }
 
     /// Logs the response to a call.
-    pub fn end(&self, ticket: u64, response: &Response<Full<Bytes>>) {
+    pub fn end(&self, ticket: u64, request: &ApiRequest<'_>, response: &Response<Full<Bytes>>) {
         let is_sent = response.extensions().get() != Some(&Breakage::Reset);
         let injected = response.extensions().get::<Injected>();
         let fault = injected.map(|injected| injected.fault);
@@ -182,38 +232,56 @@ impl CallLog {
             Some(injected) => Some(injected.error.to_owned()),
             None => keyrum_server::metrics::error_of(response),
         };
-        self.edit(ticket, |call| {
+        self.edit(ticket, |retained| {
+            retained.set_decision(response);
+            retained.set_claimed_role(request);
+            let call = &mut retained.call;
             call.status = is_sent.then(|| response.status().as_u16());
             (call.error, call.fault) = (error, fault);
         });
     }
 
     /// Logs the fault that withholds the response to a call.
-    pub fn set_fault(&self, ticket: u64, fault: u64) {
-        self.edit(ticket, |call| call.fault = Some(fault));
+    pub fn set_fault(&self, ticket: u64, request: &ApiRequest<'_>, fault: u64) {
+        self.edit(ticket, |retained| {
+            retained.call.fault = Some(fault);
+            retained.set_claimed_role(request);
+        });
     }
 
-    fn edit(&self, ticket: u64, change: impl FnOnce(&mut LoggedCall)) {
-        let mut log = lock(&self.0);
+    /// Logs the decision in a response that a fault may still withhold.
+    pub(super) fn set_decision(&self, ticket: u64, response: &Response<Full<Bytes>>) {
+        self.edit(ticket, |retained| retained.set_decision(response));
+    }
+
+    fn edit(&self, ticket: u64, change: impl FnOnce(&mut RetainedCall)) {
+        let log = &mut *lock(&self.0);
         // A reset may have removed the call.
         let from_end = usize::try_from(log.total - ticket).unwrap_or(usize::MAX);
-        if let Some((call, _)) = log.retained.iter_mut().nth_back(from_end) {
-            change(call);
+        if let Some(retained) = log.retained.iter_mut().nth_back(from_end) {
+            let before = (retained.bytes, retained.decision.len());
+            change(retained);
+            log.bytes = log.bytes - before.0 + retained.bytes;
+            log.decision_bytes = log.decision_bytes - before.1 + retained.decision.len();
         }
     }
 
     /// Returns the calls that match.
     pub fn list(&self, filter: &CallFilter) -> CallList {
         let log = lock(&self.0);
-        let retained = log.retained.iter().map(|(call, _)| call);
-        let retained =
-            retained.filter(|call| filter.matches(&call.operation, call.region.as_ref()));
+        let retained = log.retained.iter();
+        let retained = retained.filter(|RetainedCall { call, .. }| {
+            filter.matches(&call.operation, call.region.as_ref())
+        });
+        let retained: Vec<_> = retained.cloned().collect();
         let dropped = log.dropped.iter();
         let dropped =
             dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
+        let dropped = dropped.map(|(_, count)| count).sum();
+        drop(log);
         CallList {
-            calls: retained.cloned().collect(),
-            dropped: dropped.map(|(_, count)| count).sum(),
+            calls: retained.into_iter().map(RetainedCall::decode).collect(),
+            dropped,
             warning: None,
         }
     }
@@ -273,6 +341,7 @@ mod tests {
             status: None,
             error: None,
             fault: None,
+            decision: None,
         };
         let retained_and_dropped = |operation: &str| {
             let operation = Some(operation.to_owned());
@@ -292,7 +361,7 @@ mod tests {
         // After a reset, the old ticket does not refer to the new call.
         log.clear();
         log.push(call("Sign"));
-        log.end(ticket, &Response::default());
+        log.edit(ticket, |retained| retained.call.status = Some(200));
         let after = log.list(&CallFilter::default());
         assert_eq!(
             (after.calls[0].number, after.calls[0].status, after.dropped),

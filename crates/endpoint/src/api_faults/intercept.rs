@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::header::{HeaderName, HeaderValue};
+use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::Breakage;
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::{ApiAction, ApiError, ApiRequest, FeedRecorder};
@@ -50,7 +51,7 @@ impl ApiFaults {
             _ => executor.execute(request, monitors).await,
         };
         if let Some(ticket) = ticket {
-            self.log.end(ticket, &response);
+            self.log.end(ticket, request, &response);
         }
         response
     }
@@ -95,6 +96,10 @@ impl FaultedCall<'_> {
             return fail(injected, None);
         }
         let response = executor.execute(request, self.monitors).await;
+        // The client may disconnect while a fault withholds the response.
+        if let Some(ticket) = self.ticket {
+            faults.log.set_decision(ticket, &response);
+        }
         // A failed request changed nothing, so the faults that act after a change do not apply.
         if response.status().is_success()
             && let Some(injected) = apply(AFTER_EXECUTION).await
@@ -109,7 +114,7 @@ impl FaultedCall<'_> {
         let Some((ticket, operation)) = self.ticket.zip(self.request.kms_operation()) else {
             return;
         };
-        self.faults.log.set_fault(ticket, fault);
+        self.faults.log.set_fault(ticket, self.request, fault);
         let feed = self.monitors.feed.as_ref();
         // A silence ends with an error, which is not a second failure.
         if !self.is_listed.swap(true, Ordering::Relaxed)
@@ -129,6 +134,14 @@ impl InjectedError {
         real_response: Option<HttpResponse>,
     ) -> HttpResponse {
         let mut response = request.error_response(&self.error);
+        if let Some(decision) = real_response
+            .as_ref()
+            .and_then(|real| real.headers().get(&DECISION_HEADER))
+        {
+            response
+                .headers_mut()
+                .insert(&DECISION_HEADER, decision.clone());
+        }
         if let Some(real_response) =
             real_response.filter(|_| self.breakage == Some(Breakage::Truncate))
         {

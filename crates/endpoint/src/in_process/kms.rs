@@ -1,16 +1,22 @@
 //! Serves KMS requests, and records each in the metrics, the trace, the feed and the audit trail.
 
+use std::future::ready;
 use std::ops::ControlFlow;
+use std::pin::pin;
 
 use hyper::HeaderMap;
+use hyper::header::HeaderValue;
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::{Span, with_request_deadline};
+use keyrum_server::decision::{CallFacts, DECISION_HEADER, Detail};
+use keyrum_server::explain::DeniedCall;
 use keyrum_server::http::{error_response, json_response};
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
-use keyrum_server::{ApiError, ApiRequest, FeedRecorder};
+use keyrum_server::{AcceptedCredentials, ApiError, ApiRequest, FeedRecorder};
+use keyrum_service::{CallTrace, RequestContext};
 use keyrum_types::{Operation, Region};
 use tokio::time::Instant;
 
@@ -18,7 +24,7 @@ use super::{EndpointSettings, LocalNodes};
 use crate::console;
 use crate::executor::{HttpResponse, Monitors};
 use crate::failover::Attempt;
-use crate::local_regions::allows_any_node;
+use crate::local_regions::{ChosenNode, allows_any_node};
 use crate::request_headers::{CONSISTENCY_HEADER, request_span, time_left};
 
 /// A KMS request in progress, across all of its attempts.
@@ -28,9 +34,62 @@ struct KmsCall<'c> {
     timer: RequestTimer,
     span: Span,
     recorder: Option<FeedRecorder>,
+    /// How much of the node's decision the response must have.
+    detail: Option<Detail>,
+    /// The decision of the current attempt, once it has one.
+    decision: Option<HeaderValue>,
+}
+
+impl KmsCall<'_> {
+    /// Passes what a node has decided to the response and to the feed.
+    async fn report(
+        &mut self,
+        chosen: &ChosenNode,
+        context: RequestContext,
+        trace: CallTrace,
+        error: Option<&ApiError>,
+        deadline: Option<Instant>,
+    ) {
+        let (operation, request) = (self.operation, self.request.http);
+        let resolve = |name: &str| chosen.node.resolve_key(&context, name);
+        let mut facts = CallFacts::new(operation, &request.body, &trace, resolve);
+        let denied = error.filter(|error| error.code == "AccessDeniedException");
+        let mut explanation = denied.map(|error| {
+            chosen.node.explain(DeniedCall {
+                operation,
+                caller: context.caller.clone(),
+                body: request.body.clone(),
+                error: error.clone(),
+                trace,
+            })
+        });
+        let mut denial = None;
+        if let Some(pending) = explanation.take_if(|_| self.detail == Some(Detail::Full)) {
+            let explained = by_deadline(deadline, pending).await;
+            facts.key = facts.key.or(explained.key);
+            denial = Some(explained.denial.clone());
+            explanation = Some(Box::pin(ready(explained)));
+        }
+        if self.detail.is_some() {
+            self.decision = Some(facts.encode(&chosen.region, &context.caller, denial));
+        }
+        if let Some(recorder) = &mut self.recorder {
+            recorder.set_decision(request, context.caller, facts, explanation);
+        }
+    }
 }
 
 impl LocalNodes {
+    /// Returns how much of the decision a request's sender asks for and may have.
+    pub(super) fn asked_detail(&self, request: &ApiRequest<'_>) -> Option<Detail> {
+        match self.settings.credentials {
+            _ if !self.settings.is_test_cluster => None,
+            _ if request.http.client.is_logged_by_proxy => Some(Detail::Full),
+            AcceptedCredentials::Any => Detail::asked_in(&request.http.parts.headers),
+            AcceptedCredentials::Declared => None,
+        }
+    }
+
     /// Executes a KMS request and returns the HTTP response.
     pub(super) async fn respond_to_kms(
         &self,
@@ -46,6 +105,12 @@ impl LocalNodes {
             timer: RequestTimer::kms(operation),
             span: request_span(operation.name, operation, request.http),
             recorder: FeedRecorder::begin(feed, operation, request.http),
+            detail: if monitors.logs_calls {
+                Some(Detail::Full)
+            } else {
+                self.asked_detail(request)
+            },
+            decision: None,
         };
         let result = self.execute_kms(&mut call).await;
         let error = result.as_ref().err();
@@ -55,13 +120,17 @@ impl LocalNodes {
         if let Some(recorder) = call.recorder {
             recorder.end(error, duration);
         }
-        match result {
+        let mut response = match result {
             Ok(body) => json_response(body),
             Err(error) => {
                 call.span.record_error(error.code, error.status >= 500);
                 error_response(&error)
             }
+        };
+        if let Some(decision) = call.decision {
+            response.headers_mut().insert(&DECISION_HEADER, decision);
         }
+        response
     }
 
     /// Chooses a node and executes a KMS request on it. A read fails over to another node if necessary.
@@ -99,7 +168,7 @@ impl LocalNodes {
         mode: ReadMode,
     ) -> Result<Vec<u8>, ApiError> {
         let (request, operation) = (call.request.http, call.operation);
-        let (span, recorder) = (&call.span, &mut call.recorder);
+        call.decision = None;
         let chosen = &attempt.chosen;
         // The `cross_link` methods apply injected network faults between the client and the node.
         chosen.cross_link_to_node(request).await?;
@@ -123,40 +192,50 @@ impl LocalNodes {
             input = Err(error);
         }
         // Execute the operation, by the deadline that remains after a failover or else by the client's deadline.
+        let client_deadline = client_time_left.map(|left| Instant::now() + left);
+        let deadline = attempt.shortened_deadline().or(client_deadline);
+        let mut trace = (call.detail.is_some() || call.recorder.is_some()).then(CallTrace::default);
         let result = match input {
             Ok(input) => {
                 if let Some(audit_record) = &mut audit_record {
                     audit_record.validated(&input, &mut context);
                 }
-                if let Some(recorder) = recorder {
-                    recorder.mark_validated(&mut context, audit_record.is_some());
+                if let Some(recorder) = &mut call.recorder {
+                    recorder.mark_validated();
                 }
-                let call = chosen.node.call(operation, &context, input);
-                let call = span.in_scope(call);
-                let client_deadline = client_time_left.map(|left| Instant::now() + left);
-                match attempt.shortened_deadline().or(client_deadline) {
-                    Some(deadline) => with_request_deadline(deadline, call).await,
-                    None => call.await,
+                let work = pin!(
+                    call.span
+                        .in_scope(chosen.node.call(operation, &context, input))
+                );
+                let work = pin!(by_deadline(deadline, work));
+                match &mut trace {
+                    Some(trace) => trace.observe(work).await,
+                    None => work.await,
                 }
             }
             Err(error) => Err(error),
         };
-        // Record the result in the feed and in the audit trail.
-        if let Some(recorder) = recorder {
-            recorder.record_result(request, &context, &*chosen.node, &result);
-        }
         let result = match &mut audit_record {
             Some(audit_record) => audit_record.end(&context, result).await,
             None => result,
         };
-        if let Some(recorder) = recorder {
-            recorder.set_caller(context.caller);
+        if let Some(trace) = trace {
+            call.report(chosen, context, trace, result.as_ref().err(), deadline)
+                .await;
         }
         let length = result.as_ref().map_or(0, Vec::len);
         chosen
             .cross_link_to_client(request, length, !operation.id.is_read_only())
             .await?;
         result
+    }
+}
+
+/// Awaits work whose waits must end by the request's deadline, if it has one.
+async fn by_deadline<F: Future>(deadline: Option<Instant>, work: F) -> F::Output {
+    match deadline {
+        Some(deadline) => with_request_deadline(deadline, work).await,
+        None => work.await,
     }
 }
 

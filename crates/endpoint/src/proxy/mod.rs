@@ -62,6 +62,7 @@ pub struct RemoteNodes {
     consistency: Option<ReadMode>,
     /// Whether each Region's first available node gets all of that Region's requests.
     single_node_routing: bool,
+    shares_decisions: bool,
     /// The listener's TLS configuration, if any. It is used only to report the certificate's expiry.
     tls: Option<Tls>,
     polling_task: JoinHandle<()>,
@@ -80,6 +81,7 @@ impl Proxy {
             timeouts,
             consistency: None,
             single_node_routing: false,
+            shares_decisions: false,
             tls: None,
             polling_task,
         };
@@ -99,6 +101,12 @@ impl Proxy {
         self
     }
 
+    /// Leaves the node's decision in the response to each logged call. Use it only behind a handler that removes it.
+    pub fn with_shared_decisions(mut self) -> Self {
+        self.executor.shares_decisions = true;
+        self
+    }
+
     /// Reports the expiry time of the listener's certificate at `/metrics`.
     pub fn with_tls_metrics(mut self, tls: Option<Tls>) -> Self {
         self.executor.tls = tls;
@@ -113,6 +121,7 @@ impl RemoteNodes {
         request: &ApiRequest<'_>,
         timer: &mut RequestTimer,
         span: &Span,
+        monitors: &Monitors,
     ) -> Result<HttpResponse, ApiError> {
         let claim = request.checked_claim()?;
         let time_limit = self.timeouts.total;
@@ -128,6 +137,7 @@ impl RemoteNodes {
             .is_some_and(|operation| operation.id.descriptor().generates_key_pair)
             && client_time_left.is_none();
         outgoing.parent_span = span.traceparent().and_then(|text| text.parse().ok());
+        outgoing.is_logged = monitors.logs_calls;
         outgoing.default_read_mode = self.consistency;
         let attempts = Attempts {
             outgoing: &outgoing,
@@ -179,7 +189,9 @@ impl Executor for RemoteNodes {
             .map_or_else(Span::default, |operation| {
                 request_span("endpoint", operation, request.http)
             });
-        let response = self.send_to_region(request, &mut timer, &span).await;
+        let response = self
+            .send_to_region(request, &mut timer, &span, monitors)
+            .await;
         let response = response.unwrap_or_else(|error| {
             span.record_error(error.code, error.status >= 500);
             self.list_failure(request, &error, monitors.feed.as_ref(), started_at);
@@ -234,6 +246,10 @@ impl Executor for RemoteNodes {
         };
         let poll = |node: Arc<Node>| async move { node.poll().await };
         Some(health::cluster_readiness(regions, poll).await)
+    }
+
+    fn shares_decision(&self, _: &ApiRequest<'_>) -> bool {
+        self.shares_decisions
     }
 
     fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed {

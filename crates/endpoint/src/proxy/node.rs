@@ -77,6 +77,8 @@ pub(super) struct OutgoingRequest<'a> {
     pub(super) only_resolves_names: bool,
     /// Whether the node may have to generate a key pair before it responds.
     pub(super) may_generate_key_pair: bool,
+    /// Whether the proxy logs the call, and so wants the node's decision.
+    pub(super) is_logged: bool,
 }
 
 impl<'a> OutgoingRequest<'a> {
@@ -91,6 +93,7 @@ impl<'a> OutgoingRequest<'a> {
             parent_span: None,
             only_resolves_names: false,
             may_generate_key_pair: false,
+            is_logged: false,
         }
     }
 
@@ -125,10 +128,11 @@ impl<'a> OutgoingRequest<'a> {
             headers.insert(RESOLVE_NAMES_HEADER, HeaderValue::from_static("1"));
         }
         // Forward the client's details. The node trusts them because of the proxy's certificate or token.
-        let client = &self.original.client;
+        let mut client = self.original.client;
+        client.is_logged_by_proxy = self.is_logged;
         match (&target.mutual_tls, &target.token) {
             (Some(_), _) => client.set_header_without_token(headers),
-            (None, Some(token)) => token.set_header(client, headers),
+            (None, Some(token)) => token.set_header(&client, headers),
             (None, None) => {}
         }
         let time_left_ms = u64::try_from(time_left.as_millis()).unwrap_or(u64::MAX);

@@ -173,6 +173,7 @@ fn any_bytes_on_a_connection_are_handled() {
             default_account: "000000000000".parse().unwrap(),
             consistency: ReadMode::Linearizable,
             weakest_read_mode: ReadMode::Eventual,
+            is_test_cluster: true,
             credentials: AcceptedCredentials::Any,
         };
         let endpoint = Endpoint::new(regions.clone(), settings, None);

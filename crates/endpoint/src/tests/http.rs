@@ -46,6 +46,7 @@ async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<FakeBackend>>)
         default_account: "000000000000".parse().unwrap(),
         consistency: ReadMode::Linearizable,
         weakest_read_mode: ReadMode::Eventual,
+        is_test_cluster: true,
         credentials: AcceptedCredentials::Any,
     };
     let endpoint = Endpoint::new(regions, settings, Some(Arc::new(StubHooks)))

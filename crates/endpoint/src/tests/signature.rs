@@ -60,6 +60,7 @@ impl RecordingNode {
             default_account: "000000000000".parse().unwrap(),
             consistency: ReadMode::Linearizable,
             weakest_read_mode: ReadMode::Eventual,
+            is_test_cluster: true,
             credentials: AcceptedCredentials::Declared,
         };
         Endpoint::new(regions, settings, None)

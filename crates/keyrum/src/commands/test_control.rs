@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use keyrum_control::propagation::StepResponse;
-use keyrum_endpoint::api_faults::{CallFilter, CallList};
+use keyrum_endpoint::api_faults::{CallFilter, CallList, LoggedCall};
 use keyrum_node::output;
 use keyrum_types::escape_for_terminal;
 use serde_json::json;
@@ -79,7 +79,8 @@ fn table(list: &CallList) -> String {
     if list.calls.is_empty() && list.dropped == 0 {
         return "no calls\n".to_owned();
     }
-    let mut rows = vec![["CALL", "REGION", "OPERATION", "KEY", "RESULT"].map(str::to_owned)];
+    let mut rows =
+        vec![["CALL", "REGION", "OPERATION", "KEY", "RESULT", "DECISION"].map(str::to_owned)];
     for call in &list.calls {
         let result = match (&call.error, call.status) {
             (Some(error), _) => error,
@@ -105,13 +106,24 @@ fn table(list: &CallList) -> String {
                 injected.unwrap_or_default(),
                 role.unwrap_or_default()
             ),
+            summary(call).first().map_or("-", String::as_str).to_owned(),
         ]);
     }
-    match list.dropped {
-        0 => output::columns(&rows),
-        dropped => format!(
-            "{dropped} older calls no longer fit into memory\n{}",
-            output::columns(&rows)
-        ),
+    let mut text = match list.dropped {
+        0 => String::new(),
+        dropped => format!("{dropped} older calls no longer fit into memory\n"),
+    };
+    // The lines that explain a denial follow the call's row.
+    let summaries = [&[][..]].into_iter().chain(list.calls.iter().map(summary));
+    for (row, summary) in output::columns(&rows).lines().zip(summaries) {
+        text += &format!("{row}\n");
+        text.extend(summary.iter().skip(1).map(|line| format!("      {line}\n")));
     }
+    text
+}
+
+fn summary(call: &LoggedCall) -> &[String] {
+    call.decision
+        .as_ref()
+        .map_or(&[], |decision| &decision.summary)
 }

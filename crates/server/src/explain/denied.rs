@@ -1,13 +1,18 @@
-//! Converts a denied request to a what-if question that reproduces it, so that a user can try variations.
+//! Explains a real request that was denied, from the check that denied it. The request is not evaluated again, because
+//! it may have read an old state. It is also converted to a what-if question, so that a user can try variations.
 //!
 //! A question is the body of `POST /explain`. It contains every member (request parameter) and condition key that
 //! authorization reads, but no plaintext, ciphertext, token or password.
 
-use keyrum_authz::Evidence;
-use keyrum_state::Caller;
+use hyper::body::Bytes;
+use keyrum_service::{CUSTOM_MATERIAL_TAG, CallTrace, Service};
+use keyrum_state::{Caller, KeyRef};
+use keyrum_types::key_arn;
 use serde_json::{Map, Value, json};
 
-use super::SESSION_POLICIES;
+use super::{DryRunResult, Explanation, SESSION_POLICIES, report};
+use crate::ApiError;
+use crate::decision::{Denial, truncate};
 use crate::protocol::model::{Kind, Model, OperationModel};
 
 /// Members that are credentials, although the service model does not mark them as sensitive.
@@ -16,27 +21,98 @@ const TOKEN_MEMBERS: [&str; 2] = ["GrantToken", "GrantTokens"];
 /// The maximum total size of the request members in a question, in bytes. A key policy of the largest size fits.
 const MEMBERS_BYTES_MAX: usize = 64 * 1024;
 
+/// The most lines of advice in a record, and the most bytes of each of its texts. The record travels in a header.
+const ADVICE_LINES_MAX: usize = 8;
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// A call that has failed with AccessDeniedException.
+#[expect(missing_docs, reason = "the names and types say what the fields are")]
+pub struct DeniedCall {
+    pub operation: &'static OperationModel,
+    pub caller: Caller,
+    pub body: Bytes,
+    pub error: ApiError,
+    pub trace: CallTrace,
+}
+
+/// One denial in its two forms.
+#[derive(Default)]
+pub struct ExplainedDenial {
+    /// The short form, for the call's record.
+    pub denial: Denial,
+    /// The form with the statements' texts, for the console.
+    pub explanation: Explanation,
+    /// The key that the call was checked against.
+    pub key: Option<KeyRef>,
+}
+
+impl DeniedCall {
+    pub(crate) async fn explain(self, service: &Service) -> ExplainedDenial {
+        let (group, caller) = (service.group(), &self.caller);
+        let trace = match self.trace.denied_entry() {
+            Some(index) => group.trace_denied_entry(index).await.unwrap_or_default(),
+            None => self.trace.authorization,
+        };
+        let mut denial = match &trace.denial {
+            Some(check) => report::denial(&check.state, caller, &check.evidence),
+            None => Denial {
+                reason: self.error.message.to_string(),
+                ..Denial::default()
+            },
+        };
+        let (state, evidence) = match trace.denial {
+            Some(check) => (check.state.into(), vec![check.evidence]),
+            None => (group.state(), Vec::new()),
+        };
+        let result = DryRunResult {
+            outcome: Err(self.error),
+            evidence,
+        };
+        let mut explanation = report::explanation(&state, self.operation, caller, &result);
+        let arn = trace
+            .key
+            .map(|key| key_arn(state.region(), key.account, key.id));
+        explanation.question = Some(question(self.operation, caller, &self.body, arn));
+        denial.advice = explanation
+            .advice
+            .iter()
+            .take(ADVICE_LINES_MAX)
+            .cloned()
+            .collect();
+        for text in denial
+            .advice
+            .iter_mut()
+            .chain(&mut denial.sid)
+            .chain([&mut denial.reason])
+        {
+            truncate(text, TEXT_BYTES_MAX);
+        }
+        ExplainedDenial {
+            denial,
+            explanation,
+            key: trace.key,
+        }
+    }
+}
+
 /// Returns the question for a denied request. Its `omitted` member lists the request members that may affect the
 /// decision but are not included.
-pub(super) fn question(
+fn question(
     operation: &OperationModel,
     caller: &Caller,
     body: &[u8],
-    evidence: &[Evidence],
+    key_arn: Option<String>,
 ) -> Value {
     let (mut request, omitted) = public_members(operation, body);
     // A request can name its key through a ciphertext or a grant token alone, and the question has neither. In that
-    // case, take the key's ARN from the evidence, which records the resource of each authorization decision.
+    // case, name the key that the request was checked against.
     let members = Model::get().members(operation.input);
     let key_member = members
         .iter()
         .find(|member| ["KeyId", "SourceKeyId"].contains(&member.name));
-    let key_evidence = evidence
-        .iter()
-        .find(|item| item.action != "ReEncryptTo" && item.resource.contains(":key/"));
-    if let Some((member, evidence)) = key_member.zip(key_evidence) {
+    if let Some((member, arn)) = key_member.zip(key_arn) {
         let key = request.entry(member.name);
-        key.or_insert_with(|| json!(evidence.resource));
+        key.or_insert_with(|| json!(arn));
     }
     json!({
         "principal": caller.arn,
@@ -56,7 +132,7 @@ fn public_members(
     let mut provided: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
     let (mut included, mut omitted, mut free_bytes) = (Map::new(), Vec::new(), MEMBERS_BYTES_MAX);
     for member in model.members(operation.input) {
-        let Some(value) = provided
+        let Some(mut value) = provided
             .remove(member.name)
             .filter(|value| !value.is_null())
         else {
@@ -74,6 +150,10 @@ fn public_members(
         };
         if is_secret(member.shape) || has_nested_secret {
             continue;
+        }
+        // This tag holds key material.
+        if let Value::Array(items) = &mut value {
+            items.retain(|item| item["TagKey"] != CUSTOM_MATERIAL_TAG);
         }
         match free_bytes.checked_sub(value.to_string().len()) {
             Some(left) if !TOKEN_MEMBERS.contains(&member.name) => {
@@ -130,6 +210,12 @@ mod tests {
         assert_eq!(
             public_members_of("Encrypt", &request),
             (public, vec!["GrantTokens"])
+        );
+
+        let tags = json!({ "Tags": [{ "TagKey": CUSTOM_MATERIAL_TAG, "TagValue": "c2VjcmV0" }] });
+        assert_eq!(
+            public_members_of("CreateKey", &tags).0,
+            json!({ "Tags": [] })
         );
 
         let store = json!({

@@ -21,8 +21,9 @@ use keyrum_service::{AuditTrace, RequestContext, Service, with_evidence};
 use keyrum_state::{Caller, Key, UNDECLARED_ROLE};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
+pub use self::denied::{DeniedCall, ExplainedDenial};
 pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
 use crate::admin::identities::identity_of;
 use crate::backend::Backend;
@@ -132,30 +133,6 @@ pub(crate) async fn explain_question(
         new_primary::mark_pending(&mut explanation);
     }
     Ok(explanation)
-}
-
-/// Explains a denied request by evaluating it again. The result includes a question that reproduces the request.
-pub(crate) async fn explain_denied(
-    service: &Service,
-    operation: &'static OperationModel,
-    context: &RequestContext,
-    body: &[u8],
-) -> Value {
-    let context = RequestContext {
-        trace: AuditTrace::default(),
-        dry_run: true,
-        ..context.clone()
-    };
-    let dry_run_result = dry_run(service, operation, &context, body).await;
-    let state = service.group().state();
-    let mut explanation = report::explanation(&state, operation, &context.caller, &dry_run_result);
-    explanation.question = Some(denied::question(
-        operation,
-        &context.caller,
-        body,
-        &dry_run_result.evidence,
-    ));
-    json!(explanation)
 }
 
 /// Validates a request, and executes it as a dry run.

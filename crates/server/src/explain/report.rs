@@ -1,6 +1,6 @@
 //! Builds the explanation of why a request is allowed or denied, with advice on how to allow a denied request.
 //!
-//! The input is the [`Evidence`] that a dry run recorded: for each authorization decision, the policy statements and
+//! The input is the [`Evidence`] of a dry run or a denied call: for each authorization decision, the policy statements and
 //! the grant that it considered. A *near match* is an Allow statement or a grant that would allow the request, except
 //! for one requirement that the request does not meet.
 
@@ -8,12 +8,14 @@ use keyrum_authz::{
     DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement,
     match_grant_principal,
 };
+use keyrum_service::CUSTOM_MATERIAL_TAG;
 use keyrum_state::{Caller, Feature, GrantPrincipal, Key, KeyRef, State};
 use keyrum_types::{Arn, GrantOperation, Resource};
 use serde_json::Value;
 
 use super::DryRunResult;
 use super::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
+use crate::decision::Denial;
 use crate::protocol::model::OperationModel;
 
 /// The maximum number of a key's grants to search for near matches.
@@ -21,6 +23,9 @@ const GRANTS_SEARCHED_MAX: usize = 1000;
 
 /// The maximum number of near matches among grants to report.
 const GRANTS_REPORTED_MAX: usize = 5;
+
+/// The maximum number of a statement's resources to name.
+const RESOURCES_REPORTED_MAX: usize = 8;
 
 /// Returns the explanation of a dry run.
 pub(super) fn explanation(
@@ -62,6 +67,39 @@ pub(super) fn explanation(
     }
 }
 
+/// Returns the policy and the statement that decided a denial.
+pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Denial {
+    let context = ExplanationContext { state, caller };
+    let deny = evidence.statements.iter().find(|item| item.denies());
+    let deny = deny.map(|item| context.explain_statement(evidence, item));
+    let name = |source| Some(context.policy(evidence, source).0);
+    let policy = evidence.denied.and_then(|reason| match reason {
+        DeniedReason::NoIdentityBasedPolicy => Some("identity-based policies".to_owned()),
+        DeniedReason::NoResourceBasedPolicy => name(PolicySource::Resource),
+        DeniedReason::NoSessionPolicy => name(PolicySource::Session(0)),
+        DeniedReason::NoPermissionsBoundary => name(PolicySource::Boundary),
+        DeniedReason::DeniedByIdentityPolicy
+        | DeniedReason::DeniedByResourcePolicy
+        | DeniedReason::DeniedBySessionPolicy
+        | DeniedReason::DeniedByPermissionsBoundary => {
+            deny.as_ref().map(|deny| deny.policy.clone())
+        }
+        DeniedReason::NoCaller | DeniedReason::RegionOnly => None,
+    });
+    Denial {
+        action: Some(qualified_action(evidence)),
+        resource: Some(evidence.resource.clone()),
+        reason: evidence
+            .denied
+            .map(|reason| reason.to_string())
+            .unwrap_or_default(),
+        policy,
+        statement: deny.as_ref().map(|deny| deny.number),
+        sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),
+        advice: Vec::new(),
+    }
+}
+
 /// Returns a decision's action with its service prefix.
 fn qualified_action(evidence: &Evidence) -> String {
     format!(
@@ -80,7 +118,7 @@ impl ExplanationContext<'_> {
     fn decision(&self, evidence: &Evidence) -> Decision {
         let mut evaluated: Vec<_> = evidence.statements.iter().collect();
         // List a matching Deny first, because it determines the result.
-        evaluated.sort_by_key(|item| !(item.is_deny && item.unmet.is_none()));
+        evaluated.sort_by_key(|item| !item.denies());
         let statements = evaluated.into_iter();
         let statements: Vec<_> = statements
             .map(|item| self.explain_statement(evidence, item))
@@ -279,7 +317,7 @@ impl ExplanationContext<'_> {
     /// Returns a suggestion for avoiding the explicit Deny that matched the request.
     fn explicit_deny_advice(&self, evidence: &Evidence) -> String {
         let mut statements = evidence.statements.iter();
-        let deny = statements.find(|item| item.is_deny && item.unmet.is_none());
+        let deny = statements.find(|item| item.denies());
         let label = deny.map(|item| self.statement_label(evidence, item));
         let label = label.as_deref().unwrap_or("a policy");
         let conditions = deny.map(|item| {
@@ -424,10 +462,31 @@ fn describe_conditions(statement: &Value) -> String {
     members.collect::<Vec<_>>().join(" and ")
 }
 
+/// Returns a statement's resources as written.
+fn describe_resources(statement: &Value) -> String {
+    let (prefix, resources) = match statement.get("NotResource") {
+        Some(excluded) => ("all except ", excluded),
+        None => ("", &statement["Resource"]),
+    };
+    let resources = resources
+        .as_array()
+        .map_or(std::slice::from_ref(resources), Vec::as_slice);
+    let names: Vec<_> = resources.iter().filter_map(Value::as_str).collect();
+    let (shown, more) = names.split_at(names.len().min(RESOURCES_REPORTED_MAX));
+    match (shown.join(", "), more.len()) {
+        _ if shown.is_empty() => "it names none".to_owned(),
+        (shown, 0) => format!("{prefix}{shown}"),
+        (shown, more) => format!("{prefix}{shown} and {more} more"),
+    }
+}
+
 /// Describes why a statement does not apply to the request.
 fn describe_mismatch(unmet: &UnmetRequirement, statement: &Value) -> String {
     match unmet {
-        UnmetRequirement::Resource => "the statement applies to other resources".to_owned(),
+        UnmetRequirement::Resource => format!(
+            "the statement applies to other resources: {}",
+            describe_resources(statement)
+        ),
         UnmetRequirement::UnparsableConditions => {
             "the statement's conditions cannot be parsed".to_owned()
         }
@@ -445,6 +504,9 @@ fn describe_mismatch(unmet: &UnmetRequirement, statement: &Value) -> String {
                 });
             let actual = match &values[..] {
                 [] => "the request has no value for that condition key".to_owned(),
+                _ if key.ends_with(CUSTOM_MATERIAL_TAG) => {
+                    "the request has other key material".to_owned()
+                }
                 values => format!("the request has {}", values.join(", ")),
             };
             format!("the {operator} condition requires {name} {expected}, and {actual}")

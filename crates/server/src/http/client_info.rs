@@ -21,8 +21,12 @@ use rustls::{NamedGroup, ProtocolVersion, ServerConnection};
 use super::IncomingRequest;
 use super::secret_token::SecretToken;
 
-/// The header in which the proxy passes the client's details, as `TOKEN ADDRESS VERSION SUITE GROUP`.
+/// The header in which the proxy passes the client's details, as `TOKEN ADDRESS VERSION SUITE GROUP LOGGED`.
+/// Versions before 1.5 neither send nor read the last field.
 const FORWARDED_HEADER: HeaderName = HeaderName::from_static("x-keyrum-forwarded");
+
+/// The last field of that header if the proxy logs the call.
+const LOGGED: &str = "1";
 
 /// The placeholder for an absent or unknown value.
 const NONE: &str = "-";
@@ -161,6 +165,8 @@ impl TlsFacts {
 pub struct ClientInfo {
     pub(crate) source: Option<IpAddr>,
     pub(crate) tls: Option<TlsFacts>,
+    /// Whether the cluster's proxy logs the call, and so wants the node's decision. A client cannot set this.
+    pub is_logged_by_proxy: bool,
 }
 
 impl ClientInfo {
@@ -171,6 +177,7 @@ impl ClientInfo {
             // Convert an IPv4-mapped IPv6 address back to IPv4.
             source: source.map(|address| address.ip().to_canonical()),
             tls,
+            is_logged_by_proxy: false,
         }
     }
 
@@ -196,7 +203,12 @@ impl ClientInfo {
         let [version, suite, group] = self.tls.map_or([NONE; 3], |tls| {
             [tls.version, tls.cipher_suite, tls.key_exchange]
         });
-        let text = [token, &source, version, suite, group].join(" ");
+        let logged = if self.is_logged_by_proxy {
+            LOGGED
+        } else {
+            NONE
+        };
+        let text = [token, &source, version, suite, group, logged].join(" ");
         if let Ok(mut value) = HeaderValue::try_from(text) {
             value.set_sensitive(true);
             headers.insert(FORWARDED_HEADER, value);
@@ -259,7 +271,11 @@ pub(super) fn take_forwarded_client(
     }
     let source = fields.next()?.parse().ok();
     let tls = TlsFacts::parse(fields.next()?, fields.next()?, fields.next()?);
-    Some(ClientInfo { source, tls })
+    Some(ClientInfo {
+        source,
+        tls,
+        is_logged_by_proxy: fields.next() == Some(LOGGED),
+    })
 }
 
 #[cfg(test)]
@@ -268,6 +284,7 @@ mod tests {
 
     fn client_info() -> ClientInfo {
         ClientInfo {
+            is_logged_by_proxy: true,
             source: Some("192.0.2.7".parse().unwrap()),
             tls: Some(TlsFacts {
                 version: "TLSv1.2",

@@ -28,7 +28,6 @@ mod tag;
 use std::future::ready;
 
 use futures_util::FutureExt as _;
-use hyper::body::Bytes;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{
     Algorithms, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, KeyInput, Page,
@@ -37,16 +36,16 @@ use keyrum_service::{
 };
 use keyrum_state::{Caller, KeyRef};
 use keyrum_types::{EncryptionAlgorithm, Operation};
-use serde_json::Value;
 
 use crate::backend::Backend;
+use crate::explain::{DeniedCall, ExplainedDenial};
+use crate::iam;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
 use crate::protocol::json::{Blob, ObjectWriter};
 use crate::protocol::model::OperationModel;
 use crate::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey};
 use crate::sts::{self, CallerIdentity};
-use crate::{explain, iam};
 
 impl CredentialSource for Service {
     fn find<'a>(
@@ -258,14 +257,9 @@ impl Backend for Service {
         self.log().resolve_key_for_audit(context, text)
     }
 
-    fn explain(
-        &self,
-        operation: &'static OperationModel,
-        context: RequestContext,
-        body: Bytes,
-    ) -> BoxFuture<'static, Value> {
+    fn explain(&self, call: DeniedCall) -> BoxFuture<'static, ExplainedDenial> {
         let service = self.clone();
-        Box::pin(async move { explain::explain_denied(&service, operation, &context, &body).await })
+        Box::pin(async move { call.explain(&service).await })
     }
 
     fn iam<'a>(

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::faults::FaultEffects;
 use crate::faults::hold::HoldCapture;
+use crate::request::call_trace::{UsedView, note_view};
 use crate::request::policy_errors::PolicyTexts;
 use crate::{RequestContext, ServiceError};
 
@@ -43,7 +44,13 @@ impl FaultEffects {
             Some(state) => state,
             None => self.newest_state().await,
         };
+        Self::capture(fault, state)
+    }
+
+    /// Returns what a fault keeps of the Region's state at its injection, if anything.
+    pub fn capture(fault: &Fault, state: Arc<State>) -> Option<Capture> {
         Some(match fault {
+            _ if !fault.captures_state() => return None,
             Fault::Hold {
                 key,
                 pending_rotations,
@@ -69,6 +76,7 @@ impl FaultEffects {
             return None;
         }
         let lag = self.oldest_lag()?;
+        note_view(UsedView::Lag);
         lag.count_effect();
         lag.capture.downcast().ok()
     }
@@ -91,6 +99,16 @@ impl FaultEffects {
         }
     }
 
+    /// Returns the error of a call that the stale state has rejected, and notes that for the call's record.
+    pub(crate) fn stale_rejection(&self, refusal: Refusal) -> ServiceError {
+        note_view(if self.is_lagging() {
+            UsedView::Lag
+        } else {
+            UsedView::Read(ReadMode::Eventual)
+        });
+        refusal.into()
+    }
+
     /// Fails if a command depends on a write that the `stale` state lacks.
     pub(crate) async fn check_visible(
         &self,
@@ -105,7 +123,7 @@ impl FaultEffects {
                 // state, and not from a write that the caller made.
                 Ok(_)
                 | Err(Refusal::DomainKeyRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {}
-                Err(refusal) => return Err(refusal.into()),
+                Err(refusal) => return Err(self.stale_rejection(refusal)),
             }
         }
         // In the stale state, a hidden user or role looks like a name that was never seen, which would be accepted.
@@ -120,9 +138,12 @@ impl FaultEffects {
         };
         match (named.into_iter().find(is_hidden), command) {
             (None, _) => Ok(()),
-            (Some(arn), Command::CreateGrant(_)) => Err(Refusal::NoSuchPrincipal { arn }.into()),
+            (Some(arn), Command::CreateGrant(_)) => {
+                Err(self.stale_rejection(Refusal::NoSuchPrincipal { arn }))
+            }
             (Some(_), _) => {
-                Err(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals).into())
+                Err(self
+                    .stale_rejection(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals)))
             }
         }
     }

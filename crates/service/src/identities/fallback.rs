@@ -86,7 +86,7 @@ impl IdentityManager {
             && !stale.credentials_are_valid(&ctx.caller)
         {
             self.faults.count_hidden_write();
-            return Err(Refusal::CredentialsInvalid.into());
+            return Err(self.faults.stale_rejection(Refusal::CredentialsInvalid));
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::operations::lifecycle::missing_event;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
+use crate::request::call_trace::note_entry;
 use crate::request::resolve::AccountScope;
 use crate::{RequestContext, Service, ServiceError};
 
@@ -237,6 +238,7 @@ impl Service {
         let proposed = self.inner.group.propose(Some(caller), now, command());
         let unknown = |_| ServiceError::OutcomeUnknown;
         let applied = timeout_at(deadline, proposed).await.map_err(unknown)??;
+        note_entry(&applied);
         let events = applied.outcome.map_err(ServiceError::Refused)?;
         if events.is_empty() {
             // A concurrent request has already moved the primary there.

@@ -58,11 +58,6 @@ impl AuditTrace {
             .unwrap_or_default()
     }
 
-    /// Returns the first key that the request has used, if any.
-    pub fn first_used(&self) -> Option<KeyRef> {
-        self.lock()?.used[0].map(|(key, _)| key)
-    }
-
     fn lock(&self) -> Option<MutexGuard<'_, AuditTraceData>> {
         let data = self.0.as_ref()?;
         // A poisoned lock is harmless, because each update is one assignment.

@@ -3,6 +3,7 @@
 
 pub(crate) mod attestation;
 pub(crate) mod audit_trace;
+pub(crate) mod call_trace;
 pub(crate) mod dry_run;
 pub(crate) mod pagination;
 pub(crate) mod policy_errors;

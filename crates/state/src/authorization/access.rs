@@ -16,7 +16,7 @@ use std::sync::Arc;
 use keyrum_authz::{
     AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason,
     DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester,
-    ResourceSide, locks_out, service_of,
+    ResourceSide, gather_evidence, locks_out, service_of,
 };
 use keyrum_types::Mechanism;
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
@@ -25,6 +25,7 @@ use crate::authorization::condition_keys::{
     ConditionSources, OtherRegionConditions, RequestConditions,
 };
 use crate::authorization::grant_lookup::strongest_grant;
+use crate::authorization::trace;
 use crate::{
     Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, State,
     command, legacy,
@@ -88,6 +89,7 @@ fn permit_key_with<'s>(
     conditions: &dyn RequestConditions,
     grants: GrantUse,
 ) -> Result<Permitted<'s>, Refusal> {
+    trace::note_key(key, action);
     if !state.has(Feature::Authorization) {
         return permit_key_by_account(state, caller, key, action);
     }
@@ -280,6 +282,7 @@ impl<'a> AccessCheck<'a> {
         key: KeyRef,
         resource_side: &ResourceSide<'_>,
     ) -> Result<Permit, Refusal> {
+        trace::note_key(key, self.action);
         let arn = self.state.key_arn(key);
         self.authorize_resource(&arn, self.state.key(key).map(Arc::as_ref), resource_side)
     }
@@ -304,7 +307,14 @@ impl<'a> AccessCheck<'a> {
             return Err(not_authorized(caller, self.action, resource, reason));
         }
         let decision = self.with_request(resource, key, |request| {
-            keyrum_authz::decide(request, &self.identity.policies(), resource_side)
+            let policies = self.identity.policies();
+            let decision = keyrum_authz::decide(request, &policies, resource_side);
+            if let Err(denied) = &decision {
+                let evidence =
+                    || gather_evidence(request, &policies, resource_side, Err(denied.reason));
+                trace::note_denial(self.state, evidence);
+            }
+            decision
         });
         decision.map_err(Refusal::NotAuthorized)
     }

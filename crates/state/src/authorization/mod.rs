@@ -8,3 +8,4 @@ pub(crate) mod condition_keys;
 pub(crate) mod fallback;
 pub(crate) mod grant_lookup;
 pub(crate) mod resolved_caller;
+pub(crate) mod trace;

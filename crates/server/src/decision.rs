@@ -1,0 +1,213 @@
+//! What a node decided about one KMS call. The call log, the console and the lab's checkers all show or use this record,
+//! and none of them works it out from the request.
+//!
+//! A record has only names: of the caller, keys, policies and statements, and the values of unmet conditions. `header`
+//! describes how it travels, and who may have it.
+
+mod header;
+
+use keyrum_authz::VIA_SERVICE;
+use keyrum_consensus::ReadMode;
+use keyrum_service::{CallTrace, UsedView};
+use keyrum_state::{Caller, KeyRef};
+use keyrum_types::{Region, escape_for_terminal, key_arn};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::json::{self, Value};
+use crate::protocol::model::OperationModel;
+use crate::service_call::SOURCE_ARN;
+pub use header::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
+
+/// The request members that name a key, in order of precedence.
+const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName"];
+
+/// The record of one call.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CallDecision {
+    /// The caller's ARN, or a service principal such as `sns.amazonaws.com`.
+    pub principal: String,
+    /// The account in which key IDs and aliases were looked up.
+    pub account: String,
+    /// The role's ARN, if the caller is a session of a role that does not exist.
+    pub undeclared_role: Option<String>,
+    /// The value of `kms:ViaService`.
+    pub via_service: Option<String>,
+    /// The value of `aws:SourceArn`.
+    pub source_arn: Option<String>,
+    /// The key behind the request's ID, alias or ciphertext, or the new key. For ReEncrypt, the source key.
+    pub key_arn: Option<String>,
+    /// The destination key of ReEncrypt.
+    pub destination_key_arn: Option<String>,
+    /// The mode of the read that decided the call. `None` if the call failed before it read the state.
+    pub read_mode: Option<ReadMode>,
+    /// Whether that read saw the old state of a `lag` fault.
+    pub lag: bool,
+    /// Why access was denied.
+    pub denial: Option<Denial>,
+    /// The record as lines of text, so that every tool words it alike. Only the call log fills it.
+    pub summary: Vec<String>,
+}
+
+/// Why a call was denied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Denial {
+    /// The policy action, such as `kms:ReEncryptTo`. `None`, like `resource` and `policy`, if this node evaluated no
+    /// policy: the key or the role does not exist, or another Region denied the call.
+    pub action: Option<String>,
+    /// The resource's ARN, or `*`.
+    pub resource: Option<String>,
+    /// The cause in words.
+    pub reason: String,
+    /// The policy that has the explicit Deny, or the kind of policy that lacks an Allow.
+    pub policy: Option<String>,
+    /// The position of the explicit Deny in that policy, from 1.
+    pub statement: Option<usize>,
+    /// That statement's `Sid`.
+    pub sid: Option<String>,
+    /// Changes that would allow the call, and the statements and grants that nearly did.
+    pub advice: Vec<String>,
+}
+
+/// The keys and the view of an executed call.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CallFacts {
+    /// The call's key. For ReEncrypt, the source key.
+    pub key: Option<KeyRef>,
+    pub(crate) destination_key: Option<KeyRef>,
+    view: Option<UsedView>,
+}
+
+impl CallFacts {
+    /// Collects the facts of an executed call. `resolve` parses a key ID or key ARN for the call's account.
+    pub fn new(
+        operation: &OperationModel,
+        body: &[u8],
+        trace: &CallTrace,
+        resolve: impl FnOnce(&str) -> Option<KeyRef>,
+    ) -> Self {
+        let (view, mut key) = (trace.view(), trace.authorization.key);
+        if !operation.id.is_read_only() {
+            // A write without events has still named its key by ID, which means the same in every state.
+            let named = || resolve(&key_identifier(body).filter(|name| !name.contains("alias/"))?);
+            key = trace.written_key().or_else(named).or(key);
+        }
+        Self {
+            key,
+            destination_key: trace.authorization.destination_key,
+            view,
+        }
+    }
+
+    pub(crate) fn read_mode(&self) -> Option<ReadMode> {
+        self.view.map(|view| match view {
+            UsedView::Read(mode) => mode,
+            UsedView::Lag => ReadMode::Eventual,
+        })
+    }
+
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.view == Some(UsedView::Lag)
+    }
+
+    fn decision(&self, region: &Region, caller: &Caller, denial: Option<Denial>) -> CallDecision {
+        let arn = |key: KeyRef| key_arn(region, key.account, key.id);
+        CallDecision {
+            principal: caller.arn.clone(),
+            account: caller.account.to_string(),
+            undeclared_role: caller.undeclared_role().map(str::to_owned),
+            via_service: condition(caller, VIA_SERVICE),
+            source_arn: condition(caller, SOURCE_ARN),
+            key_arn: self.key.map(arn),
+            destination_key_arn: self.destination_key.map(arn),
+            read_mode: self.read_mode(),
+            lag: self.is_lagging(),
+            denial,
+            summary: Vec::new(),
+        }
+    }
+}
+
+impl CallDecision {
+    /// Fills the summary: one line for the caller, the key and the read, and further lines for a denial.
+    pub fn with_summary(mut self) -> Self {
+        let id = |arn: &String| arn.rsplit('/').next().unwrap_or_default().to_owned();
+        let mut line = format!("as {}", self.principal);
+        line.extend(
+            self.via_service
+                .iter()
+                .map(|name| format!(" through {name}")),
+        );
+        line.extend(self.source_arn.iter().map(|arn| format!(" for {arn}")));
+        line.extend(self.key_arn.iter().map(|arn| format!(", key {}", id(arn))));
+        line.extend(
+            self.destination_key_arn
+                .iter()
+                .map(|arn| format!(", to key {}", id(arn))),
+        );
+        match self.read_mode {
+            _ if self.lag => line += ", on the old state of a lag",
+            Some(mode) => line += &format!(", {}", mode.name()),
+            None => {}
+        }
+        let mut lines = vec![line];
+        if let Some(denial) = &self.denial {
+            lines.push(denial.headline());
+            lines.extend(denial.advice.iter().cloned());
+        }
+        self.summary = lines
+            .iter()
+            .map(|line| escape_for_terminal(line).into_owned())
+            .collect();
+        self
+    }
+}
+
+impl Denial {
+    fn headline(&self) -> String {
+        let (Some(action), Some(resource), Some(policy)) =
+            (&self.action, &self.resource, &self.policy)
+        else {
+            return self.reason.clone();
+        };
+        let sid = self
+            .sid
+            .as_ref()
+            .map(|sid| format!(" ({sid})"))
+            .unwrap_or_default();
+        match self.statement {
+            Some(number) => format!(
+                "{action} on {resource} is denied by statement {number}{sid} of the {policy}."
+            ),
+            None => format!("{action} on {resource} is denied, because {}.", self.reason),
+        }
+    }
+}
+
+/// Returns the value that a caller has for a single-valued condition key.
+pub(crate) fn condition(caller: &Caller, key: &str) -> Option<String> {
+    caller.conditions.get(key)?.first().cloned()
+}
+
+/// Returns the key identifier in a request's body.
+pub(crate) fn key_identifier(body: &[u8]) -> Option<String> {
+    let Value::Object(members) = json::parse(body)? else {
+        return None;
+    };
+    match KEY_MEMBERS
+        .iter()
+        .find_map(|name| json::find(&members, name))?
+    {
+        Value::Text(text) => Some(text.to_string()),
+        _ => None,
+    }
+}
+
+/// Shortens a text that a caller can make arbitrarily long.
+pub(crate) fn truncate(text: &mut String, bytes_max: usize) {
+    if text.len() > bytes_max {
+        text.truncate(text.floor_char_boundary(bytes_max));
+        text.push('…');
+    }
+}

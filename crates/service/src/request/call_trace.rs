@@ -1,0 +1,92 @@
+//! Observes what a call uses while it executes: the view that decides it, its keys, and the check that denies it.
+//!
+//! A request's headers do not determine these. A grant token or a ciphertext of a new key makes a weak read
+//! linearizable, and under a lag one write is rejected on the old state while the next goes through the log.
+//!
+//! The notes are kept per thread and exchanged at each poll, so tracing a call allocates nothing.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
+
+use keyrum_consensus::{ProposalResult, ReadMode};
+use keyrum_state::{AuthorizationTrace, KeyRef, Refusal};
+use keyrum_types::LogIndex;
+
+/// The state on which a call was decided.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UsedView {
+    /// A view in this read mode. A write that goes through the log is linearizable.
+    Read(ReadMode),
+    /// The old state of a `lag` fault.
+    Lag,
+}
+
+/// What one call has used.
+#[derive(Default)]
+pub struct CallTrace {
+    /// The checks that the call made on this node, which exclude those of its log entry.
+    pub authorization: AuthorizationTrace,
+    notes: Notes,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Notes {
+    view: Option<UsedView>,
+    written_key: Option<KeyRef>,
+    denied_entry: Option<LogIndex>,
+}
+
+thread_local! {
+    /// The notes of the call that is being polled. Nothing reads what is written outside of a traced call.
+    static NOTES: Cell<Notes> = const { Cell::new(Notes { view: None, written_key: None, denied_entry: None }) };
+}
+
+impl CallTrace {
+    /// Awaits a call, and adds what it uses to the trace.
+    pub fn observe<F: Future>(&mut self, mut call: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |context| {
+            NOTES.set(self.notes);
+            let poll = self.authorization.observe(|| call.as_mut().poll(context));
+            self.notes = NOTES.get();
+            poll
+        })
+    }
+
+    /// Returns the last state that the call read, or `None` if it failed before it read any.
+    pub fn view(&self) -> Option<UsedView> {
+        // Every weaker read leaves a note, so a check without one has read the latest state.
+        let has_check = self.authorization.key.is_some() || self.authorization.denial.is_some();
+        self.notes
+            .view
+            .or(has_check.then_some(UsedView::Read(ReadMode::Linearizable)))
+    }
+
+    /// Returns the key that the call's log entry changed.
+    pub fn written_key(&self) -> Option<KeyRef> {
+        self.notes.written_key
+    }
+
+    /// Returns the index of the call's log entry, if the state machine denied it.
+    pub fn denied_entry(&self) -> Option<LogIndex> {
+        self.notes.denied_entry
+    }
+}
+
+pub(crate) fn note_view(view: UsedView) {
+    let view = Some(view);
+    NOTES.set(Notes {
+        view,
+        ..NOTES.get()
+    });
+}
+
+pub(crate) fn note_entry(applied: &ProposalResult) {
+    let is_denied = matches!(applied.outcome, Err(Refusal::NotAuthorized(_)));
+    let mut events = applied.outcome.iter().flatten();
+    NOTES.set(Notes {
+        view: Some(UsedView::Read(ReadMode::Linearizable)),
+        written_key: events.find_map(|event| event.keys().first().copied()),
+        denied_entry: is_denied.then_some(applied.index),
+    });
+}
