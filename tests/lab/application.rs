@@ -85,6 +85,43 @@ fn an_applications_faults_and_duplicate_keys_are_reported() {
     );
 }
 
+/// An application that uses a key as a service, and then reads and writes under a lag.
+const SERVICE_AND_LAG_SCRIPT: &str = r#"
+set -e
+call() {
+  exec 3<>/dev/tcp/127.0.0.1/${AWS_ENDPOINT_URL##*:}
+  printf '%s\r\n' 'POST / HTTP/1.1' 'Host: 127.0.0.1' "X-Amz-Target: TrentService.$1" "Content-Length: ${#2}" \
+    'Connection: close' "${@:3}" '' >&3
+  printf %s "$2" >&3
+  cat <&3
+}
+create() { call CreateKey "$1" | grep -o '"KeyId":"[^"]*"'; }
+policy='{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":{"Service":"sns.amazonaws.com"},'
+policy+='"Action":"kms:*","Resource":"*"}]}'
+key=$(create "{\"BypassPolicyLockoutSafetyCheck\":true,\"Policy\":\"${policy//\"/\\\"}\"}")
+call DescribeKey "{$key}" 'x-keyrum-service-principal: sns.amazonaws.com' | grep KeyState
+call DescribeKey "{$key}" | grep AccessDenied
+"$KEYRUM_BIN" fault lag us-east-1
+key=$(create '{}')
+call DescribeKey "{$key}" | grep NotFound
+call DisableKey "{$key}" | grep NotFound
+"$KEYRUM_BIN" fault heal
+"#;
+
+/// Catches a false violation from a service's call, or from a read or a rejected write under a lag.
+#[test]
+fn the_checkers_use_what_the_node_decided() {
+    let (output, experiment, _) =
+        run_scenario(ONE_NODE, &["--", "bash", "-c", SERVICE_AND_LAG_SCRIPT]);
+    assert!(output.status.success(), "{}", lossy_text(&output.stdout));
+    assert_eq!(
+        experiment.calls[1].service_principal(),
+        Some("sns.amazonaws.com")
+    );
+    let decisions = experiment.calls.iter().flat_map(|call| &call.decision);
+    assert_eq!(decisions.filter(|decision| decision.lag).count(), 2);
+}
+
 /// Catches an application that passes although it made no calls or never exited, and an error that does not explain the
 /// fix.
 #[test]

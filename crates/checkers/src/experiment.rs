@@ -218,7 +218,8 @@ pub struct Call {
     /// The role that a script's client assumed in that account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// The read mode (`linearizable`, `lease`, `local` or `eventual`), or `None` for the node's default.
+    /// The read mode (`linearizable`, `lease`, `local` or `eventual`) that the call is held to, or `None` for the node's
+    /// default. It is the mode that one of the lab's clients asked for, and otherwise the one that the node reported.
     pub reads: Option<Cow<'static, str>>,
     /// The request's parameters.
     pub input: Value,
@@ -227,6 +228,29 @@ pub struct Call {
     /// Whether the call retries its client's previous call, as an SDK does after a transient error.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_retry: bool,
+    /// What the node reported about the call. `None` if no node responded, and in histories from before version 1.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decision: Option<Box<NodeDecision>>,
+}
+
+/// The caller, key and view that a node used for a call. It says nothing about policies, which the checkers evaluate
+/// themselves.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeDecision {
+    /// The caller's ARN, or a service principal such as `sns.amazonaws.com`.
+    pub principal: String,
+    /// The value of `kms:ViaService`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via_service: Option<String>,
+    /// The key behind the request's ID, alias or ciphertext. For ReEncrypt, the source key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_arn: Option<String>,
+    /// The mode of the read that decided the call. A write that goes through the log is `linearizable`.
+    pub read_mode: Option<Cow<'static, str>>,
+    /// Whether that read saw the old state of a `lag` fault.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lag: bool,
 }
 
 impl Call {
@@ -238,6 +262,12 @@ impl Call {
     /// Returns whether this is a call of `operation`.
     pub fn is(&self, operation: Operation) -> bool {
         self.operation == operation.name()
+    }
+
+    /// Returns the AWS service that was the caller, if one was.
+    pub fn service_principal(&self) -> Option<&str> {
+        let principal = &self.decision.as_ref()?.principal;
+        (!principal.starts_with("arn:")).then_some(principal)
     }
 
     /// Returns the caller's account.

@@ -16,7 +16,11 @@ enum Identity<'c> {
     Root,
     /// A script's role, which can do whatever its account's root can.
     Role(&'c str),
-    /// An application can call as any user or role.
+    /// An application's role, whose own policies are unknown.
+    LimitedRole(&'c str),
+    /// An AWS service. It belongs to no account.
+    Service(&'c str),
+    /// A user, whom a policy can name by an earlier name, or an application's caller that no node reported.
     Unknown,
 }
 
@@ -41,22 +45,50 @@ pub(super) enum Match {
 
 impl<'c> Caller<'c> {
     pub(super) fn of(experiment: &Experiment, call: &'c Call) -> Self {
-        let identity = match &call.role {
-            Some(role) => Identity::Role(role),
-            None if experiment.is_by_application(call) => Identity::Unknown,
-            None => Identity::Root,
+        let is_by_application = experiment.is_by_application(call);
+        let identity = match (&call.decision, &call.role) {
+            _ if let Some(service) = call.service_principal() => Identity::Service(service),
+            (Some(decision), _) => {
+                let resource = decision.principal.splitn(6, ':').last().unwrap_or_default();
+                match resource.split('/').collect::<Vec<_>>()[..] {
+                    ["root"] => Identity::Root,
+                    ["assumed-role", role, _] if is_by_application => Identity::LimitedRole(role),
+                    ["assumed-role", role, _] => Identity::Role(role),
+                    _ => Identity::Unknown,
+                }
+            }
+            (None, Some(role)) => Identity::Role(role),
+            (None, None) if is_by_application => Identity::Unknown,
+            (None, None) => Identity::Root,
         };
         let account = call.account();
         Self { account, identity }
     }
 
-    /// Returns the caller's ARN, if it is known.
+    /// Returns the caller's ARN or service name, if a key policy's Allow is certain to suffice for it.
     pub(super) fn arn(self) -> Option<String> {
         let account = self.account;
         match self.identity {
             Identity::Root => Some(format!("arn:aws:iam::{account}:root")),
             Identity::Role(role) => Some(format!("arn:aws:iam::{account}:role/{role}")),
-            Identity::Unknown => None,
+            Identity::Service(name) => Some(name.to_owned()),
+            Identity::LimitedRole(_) | Identity::Unknown => None,
+        }
+    }
+
+    /// Matches one service principal of a statement.
+    fn matches_service(self, principal: &str) -> Match {
+        let Identity::Service(name) = self.identity else {
+            return Match::No;
+        };
+        let label = |name: &str| name.split('.').next().map(str::to_ascii_lowercase);
+        if principal == name {
+            Match::Yes
+        } else if label(principal) == label(name) || principal == "*" {
+            // A service has a regional name too.
+            Match::Maybe
+        } else {
+            Match::No
         }
     }
 
@@ -69,12 +101,20 @@ impl<'c> Caller<'c> {
             _ => return Match::Maybe,
         };
         match self.identity {
+            Identity::Service(_) => Match::No,
             _ if account != self.account => Match::No,
             _ if resource == "root" => Match::Yes,
             Identity::Role(role) if resource.strip_prefix("role/") == Some(role) => Match::Yes,
             // The resource may be a session of the role, or the role with a path.
             Identity::Role(role) if resource.split('/').any(|part| part == role) => Match::Maybe,
-            Identity::Root | Identity::Role(_) => Match::No,
+            Identity::LimitedRole(role)
+                if resource
+                    .split('/')
+                    .any(|part| part.eq_ignore_ascii_case(role)) =>
+            {
+                Match::Maybe
+            }
+            Identity::Root | Identity::Role(_) | Identity::LimitedRole(_) => Match::No,
             Identity::Unknown => Match::Maybe,
         }
     }
@@ -118,7 +158,7 @@ pub(super) fn match_grant(terms: &Value, caller: Caller<'_>, action: &str, call:
         .flatten()
         .all(is_met)
         && action != "CreateGrant"
-        && caller.identity != Identity::Unknown;
+        && matches!(caller.identity, Identity::Root | Identity::Role(_));
     let grantee = terms["GranteePrincipal"].as_str();
     let grantee = grantee.map_or(Match::Maybe, |grantee| caller.matches(grantee));
     grantee.min(if is_certain { Match::Yes } else { Match::Maybe })
@@ -154,8 +194,15 @@ fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match
         values.max().unwrap_or(Match::Maybe)
     };
     let principal = match &statement["Principal"] {
-        Value::Object(kinds) if !kinds.contains_key("AWS") => Match::No,
-        Value::Object(kinds) => best(&kinds["AWS"], &|name| caller.matches(name)),
+        Value::Object(kinds) => {
+            let aws = kinds
+                .get("AWS")
+                .map(|names| best(names, &|name| caller.matches(name)));
+            let service = kinds
+                .get("Service")
+                .map(|names| best(names, &|name| caller.matches_service(name)));
+            aws.max(service).unwrap_or(Match::No)
+        }
         other => best(other, &|name| caller.matches(name)),
     };
     let action = best(&statement["Action"], &|pattern| {

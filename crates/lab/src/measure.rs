@@ -556,6 +556,7 @@ mod tests {
             },
             role: None,
             is_retry: false,
+            decision: None,
         };
         let leader = |(at_ms, node, term): (u64, u64, u64)| LeaderObservation {
             at_us: at_ms * 1_000,

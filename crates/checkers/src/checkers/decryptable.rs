@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
 use crate::formatting::count;
 use crate::model::call_fields::{key_in, key_of, string_field};
+use crate::model::is_weak;
 use crate::{History, ResultBuilder};
 
 /// A ciphertext that a call returned, with the parameters of its encryption.
@@ -202,6 +203,10 @@ fn explain_wrong_error(
                 }));
     let must_exist = call.region == ciphertext.region
         && call.account() == ciphertext.account
+// A denial hides the key from a service, as it does from another account.
+&& call.service_principal().is_none()
+// Only a symmetric ciphertext names its key, and so makes a weak read look at the latest state.
+&& (ciphertext.algorithm == "SYMMETRIC_DEFAULT" || !is_weak(call))
         && has_material
         && !deleted.contains(&ciphertext.key);
     (missing && must_exist)

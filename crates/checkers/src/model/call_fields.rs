@@ -153,7 +153,18 @@ pub(crate) fn key_of(call: &Call) -> Option<String> {
         }
         Outcome::NotDone(_) | Outcome::Unknown(_) => None,
     };
-    returned.or_else(|| key_in(&call.input, key_parameter(call), call))
+    returned
+        .or_else(|| key_in(&call.input, key_parameter(call), call))
+        .or_else(|| denied_key(call))
+}
+
+/// Returns the key behind the alias of a denied call, which only the node knows.
+fn denied_key(call: &Call) -> Option<String> {
+    alias_in(call, "KeyId").filter(|_| call.outcome.error() == Some("AccessDeniedException"))?;
+    match parse_identifier(call.decision.as_ref()?.key_arn.as_ref()?, Scope::of(call))? {
+        KeyIdentifier::Key(id) => Some(id),
+        KeyIdentifier::Alias(_) => None,
+    }
 }
 
 /// Returns the first ARN in a message, without surrounding quotes or punctuation.

@@ -30,7 +30,7 @@ mod translator;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::spec::{EMPTY, Effect, ObjectState, Spec};
-use crate::experiment::{Call, Experiment, is_write};
+use crate::experiment::{Call, Experiment, Outcome, is_write};
 use crate::formatting::count;
 use call_fields::array_field;
 use history_index::HistoryIndex;
@@ -97,12 +97,19 @@ pub(super) struct ObjectModel {
     pub(super) unchecked: BTreeMap<usize, BTreeSet<String>>,
 }
 
-/// Returns whether a call is a weak read: a `local` or `eventual` read, which may return stale data. A write, even a
-/// rejected one, and a request with a grant token always see the latest state.
+/// Returns whether a call is a weak read: a `local` or `eventual` read, which may return stale data. A write and a
+/// request with a grant token see the latest state, unless the node reports that it rejected them on an old one.
 pub(super) fn is_weak(call: &Call) -> bool {
-    matches!(call.reads.as_deref(), Some("local" | "eventual"))
-        && !is_write(&call.operation)
-        && array_field(&call.input, "GrantTokens").is_empty()
+    let is_weak_mode = |mode: Option<&str>| matches!(mode, Some("local" | "eventual"));
+    let is_plain_read =
+        || !is_write(&call.operation) && array_field(&call.input, "GrantTokens").is_empty();
+    let reported = call
+        .decision
+        .as_ref()
+        .and_then(|decision| decision.read_mode.as_deref());
+    let is_stale_rejection =
+        reported == Some("eventual") && matches!(call.outcome, Outcome::Refused { .. });
+    is_weak_mode(call.reads.as_deref()) && (is_stale_rejection || is_plain_read())
 }
 
 impl ObjectModel {

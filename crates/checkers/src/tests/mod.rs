@@ -7,6 +7,7 @@ mod exhaustive_search;
 mod generated;
 mod linearizability;
 mod multi_region;
+mod node_decisions;
 mod other_checkers;
 mod session_guarantees;
 
@@ -52,6 +53,7 @@ pub(super) fn succeeded(span: (u64, u64), operation: &str, input: Value, respons
         outcome: Outcome::Done(response),
         role: None,
         is_retry: false,
+        decision: None,
     }
 }
 

@@ -24,6 +24,7 @@ fn call(outcome: Outcome) -> Call {
         outcome,
         role: None,
         is_retry: false,
+        decision: None,
     }
 }
 

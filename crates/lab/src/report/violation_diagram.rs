@@ -381,6 +381,7 @@ mod tests {
             outcome: Outcome::Done(Value::Null),
             role: None,
             is_retry: false,
+            decision: None,
         }
     }
 

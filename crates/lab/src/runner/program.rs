@@ -89,7 +89,8 @@ impl Program {
             .map(|name| name.parse())
             .collect::<Result<_, _>>()?;
         let mut proxy = Proxy::new(proxy_targets, ProxyTimeouts::default(), None)
-            .with_api_faults(api_faults.clone());
+            .with_api_faults(api_faults.clone())
+            .with_shared_decisions();
         if let Some(mode) = topology.default_reads() {
             proxy = proxy.with_default_read_mode(mode);
         }
@@ -112,8 +113,7 @@ impl Program {
         let accounts =
             initial_state::accounts_by_access_key(&cluster.data_dir, &regions[0]).await?;
         let endpoint =
-            RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
-                .with_default_reads(topology.default_reads());
+            RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts);
         let options = Options {
             // Drop the requests that a client abandons, so that they are recorded with an unknown outcome.
             drops_abandoned: true,

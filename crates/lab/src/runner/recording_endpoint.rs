@@ -1,5 +1,8 @@
 //! The KMS endpoint that the user's application under test (the *program*) calls. It forwards each request to the
 //! cluster, and records every KMS call in the run's history.
+//!
+//! The node reports each call's principal, account and read mode. A write that gets no response has no such report, but
+//! may still change a key, so until the report arrives a call has the account of its access key.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,10 +11,10 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use keyrum_consensus::ReadMode;
 use keyrum_endpoint::api_faults::FAULT_HEADER;
 use keyrum_endpoint::route::kms_target;
 use keyrum_runtime::{BoxFuture, lock};
+use keyrum_server::decision::CallDecision;
 use keyrum_server::http::{Handler, IncomingRequest};
 use keyrum_server::protocol::query_response::{account_in, member};
 use keyrum_server::sigv4::SignatureClaim;
@@ -30,8 +33,6 @@ pub struct RecordingEndpoint {
     default_region: String,
     /// The accounts of the declared access keys, and of those that STS has issued to the program.
     accounts: Mutex<BTreeMap<String, String>>,
-    /// The read mode to record for requests that specify none, if it differs from the nodes' default.
-    default_reads: Option<ReadMode>,
 }
 
 /// One of the clients that represent the program in the history. A program may make concurrent calls, but each client
@@ -55,15 +56,6 @@ impl RecordingEndpoint {
             lanes: Mutex::default(),
             default_region,
             accounts: Mutex::new(accounts),
-            default_reads: None,
-        }
-    }
-
-    /// Sets the read mode to record for requests that specify none.
-    pub(super) fn with_default_reads(self, reads: Option<ReadMode>) -> Self {
-        Self {
-            default_reads: reads,
-            ..self
         }
     }
 
@@ -169,10 +161,6 @@ impl Handler for RecordingEndpoint {
                     Some(claim) => (self.account(claim.access_key()), claim.region()),
                     None => (None, self.default_region.as_str()),
                 };
-                let reads = request.parts.headers.get("x-keyrum-consistency");
-                let reads = reads
-                    .and_then(|mode| Some(mode.to_str().ok()?.to_owned().into()))
-                    .or(self.default_reads.map(|mode| mode.name().into()));
                 let input = serde_json::from_slice(&request.body).unwrap_or(Value::Null);
                 let call_number = self.recorder.start_call(CallStart {
                     client,
@@ -180,7 +168,7 @@ impl Handler for RecordingEndpoint {
                     node: None,
                     operation,
                     caller: caller.as_deref(),
-                    reads,
+                    reads: None,
                     input: &input,
                     role: None,
                     is_retry: is_retry(&request.parts),
@@ -194,7 +182,10 @@ impl Handler for RecordingEndpoint {
             };
             // Forward the call and determine its outcome, which `in_flight` records when it is dropped.
             let response = self.upstream.handle(request).await;
-            let (parts, body) = response.into_parts();
+            let (mut parts, body) = response.into_parts();
+            if let Some(decision) = CallDecision::take_from(&mut parts.headers) {
+                self.recorder.set_decision(in_flight.call_number, decision);
+            }
             let body = body_bytes(body).await;
             let is_outcome_unknown = parts
                 .headers

@@ -127,6 +127,7 @@ mod tests {
             outcome,
             role: None,
             is_retry: false,
+            decision: None,
         }
     }
 

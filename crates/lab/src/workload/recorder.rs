@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_runtime::lock;
+use keyrum_server::decision::CallDecision;
 use keyrum_types::{Entropy, NodeId};
 use ring::hmac;
 use serde_json::Value;
 
-use crate::experiment::{Call, MATERIAL_TAG, Outcome};
+use crate::experiment::{Call, DEFAULT_ACCOUNT, MATERIAL_TAG, NodeDecision, Outcome};
 
 /// The fields that are replaced by fingerprints, in alphabetical order for binary search. They hold secrets, or long
 /// binary values that only need to be compared. Source: the fields that the service model marks as a blob or as
@@ -80,7 +81,7 @@ pub struct CallStart<'a> {
     pub caller: Option<&'a str>,
     /// The role that the caller assumed in that account.
     pub role: Option<&'a str>,
-    /// The read mode, or `None` for the node's default.
+    /// The read mode that the call is held to, or `None` for the one that the node reports.
     pub reads: Option<Cow<'static, str>>,
     /// The call's input.
     pub input: &'a Value,
@@ -169,6 +170,7 @@ impl Recorder {
             outcome: Outcome::Unknown("the run ended before the call completed".to_owned()),
             role: start.role.map(str::to_owned),
             is_retry: start.is_retry,
+            decision: None,
         };
         let mut recording = inner.recording();
         if recording.calls.len() >= CALLS_MAX {
@@ -188,6 +190,30 @@ impl Recorder {
         );
         recording.calls.push(call);
         recording.calls.len() - 1
+    }
+
+    /// Records what the node decided about a call.
+    pub fn set_decision(&self, number: usize, decision: CallDecision) {
+        let Some(inner) = &self.0 else { return };
+        let mut recording = inner.recording();
+        let Some(call) = recording.calls.get_mut(number) else {
+            return;
+        };
+        if call.account() != decision.account {
+            call.caller = Some(decision.account).filter(|account| account != DEFAULT_ACCOUNT);
+        }
+        let read_mode = decision.read_mode.map(|mode| mode.name().into());
+        // Without a lag, a node that reads in a weaker mode than it was asked for must not be excused by saying so.
+        if call.reads.is_none() || decision.lag {
+            call.reads.clone_from(&read_mode);
+        }
+        call.decision = Some(Box::new(NodeDecision {
+            principal: decision.principal,
+            via_service: decision.via_service,
+            key_arn: decision.key_arn,
+            read_mode,
+            lag: decision.lag,
+        }));
     }
 
     /// Records the outcome of a call.
