@@ -42,6 +42,8 @@ pub(super) struct KeyFacts<'e> {
     pub(super) is_imported: bool,
     /// Whether a call asked to move the primary. Even a move that the other Region rejects has begun.
     pub(super) may_move: bool,
+    /// Whether a `hold` fault may have kept an on-demand rotation in progress after its response.
+    pub(super) has_held_rotation: bool,
     /// The ID of the key's custom key store.
     pub(super) store: Option<String>,
     /// The times of the uses that GetKeyLastUsage reported.
@@ -88,6 +90,12 @@ impl<'e> HistoryIndex<'e> {
             {
                 index.keys.entry(key).or_default().may_move = true;
             }
+            if call.is(Operation::RotateKeyOnDemand)
+                && index.may_meet_hold(call)
+                && let Some(key) = key_of(call)
+            {
+                index.keys.entry(key).or_default().has_held_rotation = true;
+            }
             if call.outcome.may_be_applied() && !is_dry_run(call) {
                 let response = call.outcome.response().unwrap_or(&Value::Null);
                 index.record_names(call, response);
@@ -95,6 +103,18 @@ impl<'e> HistoryIndex<'e> {
             }
         }
         index
+    }
+
+    /// Returns whether a call may have been executed during a `hold` fault.
+    pub(super) fn may_meet_hold(&self, call: &Call) -> bool {
+        let end_us = call.end_us.filter(|_| call.outcome.is_definite());
+        self.experiment.faults.iter().any(|fault| {
+            fault.kind == "hold"
+                && end_us.is_none_or(|end_us| end_us >= fault.from_us)
+                && fault
+                    .until_us
+                    .is_none_or(|until_us| call.start_us <= until_us)
+        })
     }
 
     /// Indexes the aliases, custom key stores, keys and grants that a request names or a listing returned.

@@ -64,6 +64,7 @@ pub(super) fn version_spec(key: Key<'_>, id: &str) -> Spec {
     let mut steps = Vec::from_iter(key.facts.is_imported.then_some((FUTURE, CURRENT)));
     let rotates_without_call = key.creation().is_none()
         || !key.calls(EnableKeyRotation).is_empty()
+        || key.facts.has_held_rotation
         || key.may_have_replicas() && !key.calls(RotateKeyOnDemand).is_empty();
     if rotates_without_call {
         steps.extend([(FUTURE, CURRENT), (CURRENT, PAST)]);
@@ -150,14 +151,14 @@ impl Translator<'_> {
     }
 
     /// Adds the writes of RotateKeyOnDemand. With replicas, the rotation completes only when all of them have the new
-    /// version, and a second request joins it.
+    /// version, and a second request joins it. A `hold` fault delays a rotation in the same way.
     pub(super) fn rotate(&mut self, key: Key<'_>) {
         let count = key.object(Property::RotationCount);
         for region in key.other_regions() {
             self.add_pending(region, count.clone(), Effect::Increment);
         }
         let until_us = self.call.end_us.filter(|_| self.call.outcome.is_definite());
-        if key.may_have_replicas_by(until_us.unwrap_or(u64::MAX)) {
+        if key.facts.has_held_rotation || key.may_have_replicas_by(until_us.unwrap_or(u64::MAX)) {
             return self.add_pending(key.region, count, Effect::Increment);
         }
         self.add(count, Effect::Increment);
@@ -233,6 +234,9 @@ impl Translator<'_> {
 
     /// Adds the reads of ListKeyRotations. By default, it lists neither the first version nor a pending one.
     pub(super) fn read_rotations(&mut self, key: Key<'_>) {
+        if self.index.may_meet_hold(self.call) && has_several_versions(key) {
+            return self.skip("the rotations that a `hold` fault may hide");
+        }
         let listed = array_field(self.response, "Rotations");
         let is_complete = is_complete_list(self.call, self.response);
         let unlisted = if self.call.input["IncludeKeyMaterial"] == "ALL_KEY_MATERIAL" {

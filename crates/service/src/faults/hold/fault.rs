@@ -127,11 +127,12 @@ impl FaultEffects {
     /// Waits until every remaining hold is limited to one key.
     pub(crate) async fn wait_until_hold_cleared(&self) {
         let mut changes = self.fault_changes();
-        while self
+        while let Some((_, fault)) = self
             .active_holds()
-            .iter()
-            .any(|(hold, _)| hold.key.is_none())
+            .into_iter()
+            .find(|(hold, _)| hold.key.is_none())
         {
+            fault.count_effect();
             changes.changed().await;
         }
     }
@@ -191,12 +192,14 @@ impl FaultEffects {
     /// is one command, so only its report can be held.
     pub(crate) fn rotations_before_hold(&self, state: &State, key: KeyRef) -> Option<usize> {
         let mut holds = self.active_holds().into_iter();
-        let (hold, _) = holds.find(|(hold, _)| hold.covers(key))?;
+        let (hold, fault) = holds.find(|(hold, _)| hold.covers(key))?;
         let count = |state: &State| state.rotation(key).map_or(0, |row| row.rotations.len());
         let has_replicas = state
             .family(key)
             .is_some_and(|family| family.roster.len() > 1);
         let count_before = count(&hold.state_at_injection);
-        (!has_replicas && count_before < count(state)).then_some(count_before)
+        (!has_replicas && count_before < count(state))
+            .then_some(count_before)
+            .inspect(|_| fault.count_effect())
     }
 }
