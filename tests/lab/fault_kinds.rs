@@ -85,7 +85,11 @@ fn every_fault_takes_effect_with_every_setting() {
         .topology;
     let regions = topology.regions();
     // Plan a fault of each supported kind, with all of its settings.
-    let kinds = FaultKind::ALL.into_iter();
+    // These have no settings of their own, and need particular requests, which `fault_table` makes.
+    let only_words = [FaultKind::Lag, FaultKind::Hold, FaultKind::ReadFails];
+    let kinds = FaultKind::ALL
+        .into_iter()
+        .filter(|kind| !only_words.contains(kind));
     let mut planned: Vec<(FaultKind, Vec<Setting>)> = Vec::new();
     for kind in kinds.filter(|kind| kind.check(EXECUTION_MODE, &topology).is_ok()) {
         let mut settings = kind.settings().to_vec();

@@ -7,6 +7,7 @@ mod explore;
 #[cfg(target_os = "linux")]
 mod families;
 mod fault_kinds;
+mod fault_table;
 mod hosts;
 mod packets;
 mod parity;

@@ -10,11 +10,15 @@ const LONG_FUNCTIONS_MAX: usize = 70;
 const SCREEN_LINES: usize = 70;
 
 /// The functions that may be longer, because each is one exhaustive match with independent arms.
-const TABLES: [(&str, &str); 10] = [
+const TABLES: [(&str, &str); 11] = [
+    (
+        "crates/lab/src/scenario/injection/command.rs",
+        "command_effects",
+    ),
     ("crates/checkers/src/coverage.rs", "members"),
     ("crates/state/src/authorization/condition_keys.rs", "values"),
     ("crates/control/src/faults/request.rs", "into_action"),
-    ("crates/keyrum/src/cli/fault.rs", "into_request"),
+    ("crates/control/src/faults/grammar.rs", "into_request"),
     ("crates/server/src/admin/history/events.rs", "event_json"),
     ("crates/server/src/operations/errors.rs", "api_error"),
     (

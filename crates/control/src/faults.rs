@@ -18,6 +18,7 @@
 
 mod describe;
 mod error;
+pub mod grammar;
 mod inject;
 mod injector;
 mod key_stores;

@@ -103,13 +103,19 @@ impl From<PropagationError> for ControlError {
 /// one key keeps that key's messages back, and lets everything else settle.
 pub async fn settle(injector: &FaultInjector) -> Result<(), ControlError> {
     let mut watcher = PropagationWatcher::new(injector).await?;
+    check_can_settle(&watcher.faults)?;
+    watcher.wait_until_quiet(WaitFor::Everything).await
+}
+
+/// Fails if one of these faults keeps writes from becoming visible.
+fn check_can_settle(faults: &[NodeFault]) -> Result<(), ControlError> {
     let blocks = |(_, _, fault): &&NodeFault| {
         matches!(
             fault,
             Fault::Hold { key: None, .. } | Fault::Lag | Fault::Outage { .. }
         )
     };
-    if let Some((node, number, fault)) = watcher.faults.iter().find(blocks) {
+    if let Some((node, number, fault)) = faults.iter().find(blocks) {
         let description = match fault {
             Fault::Hold { .. } => "hold".to_owned(),
             Fault::Lag => format!("lag in {}", node.region),
@@ -121,7 +127,7 @@ pub async fn settle(injector: &FaultInjector) -> Result<(), ControlError> {
         }
         .into());
     }
-    watcher.wait_until_quiet(WaitFor::Everything).await
+    Ok(())
 }
 
 /// Works like [`settle`], for a caller that already knows the running nodes and their faults. Returns the nodes that
@@ -131,6 +137,7 @@ pub async fn settle_nodes(
     running: Vec<NodeName>,
     faults: Vec<(NodeName, u64, Fault)>,
 ) -> Result<Vec<NodeName>, ControlError> {
+    check_can_settle(&faults)?;
     let regions = BTreeSet::from_iter(admins.keys().map(|node| node.region.clone()));
     let mut watcher =
         PropagationWatcher::from_nodes(admins, Vec::from_iter(regions), running, faults)?;

@@ -14,8 +14,8 @@ use keyrum_server::protocol::model::OperationModel;
 /// The request header that selects the read mode.
 pub(crate) const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("x-keyrum-consistency");
 
-/// Marks a [`CONSISTENCY_HEADER`] that the proxy added as the default, and that the client did not choose.
-pub(crate) const CONSISTENCY_IS_DEFAULT_HEADER: HeaderName =
+/// Marks an `x-keyrum-consistency` header as the default of a proxy or a script, which the client did not choose.
+pub const CONSISTENCY_IS_DEFAULT_HEADER: HeaderName =
     HeaderName::from_static("x-keyrum-consistency-is-default");
 
 /// The request header that gives the time for which the sender still waits for a response, in milliseconds.

@@ -10,18 +10,15 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use keyrum_types::{AccountId, NodeId, Region};
 
-mod api_fault;
 mod bundle;
 mod cluster;
 mod console;
 mod dev;
-mod disk_fault_alias;
 pub(crate) mod environment;
 mod explore;
 mod fault;
 mod headings;
 mod key_files;
-mod key_store_fault;
 mod key_stores;
 mod lab;
 mod log;
@@ -40,7 +37,7 @@ pub(crate) use cluster::{
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
 pub(crate) use explore::LabExplore;
-pub(crate) use fault::{Fault, Inject};
+pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, LockArgs, UnlockArgs};
 pub(crate) use lab::{Lab, LabCompare, LabOutputs, LabReport, LabSim, LabSweep};
 pub(crate) use log::{Log, LogShow, LogVerify};

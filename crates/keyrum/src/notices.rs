@@ -11,8 +11,7 @@ use keyrum_node::output;
 use keyrum_types::{Region, similar_names};
 
 use crate::cli::{
-    CliCommand, Clock, Cluster, ClusterSelector, DomainKey, Fault, Identity, Inject, KeyVersions,
-    Lab, Test,
+    CliCommand, Clock, Cluster, ClusterSelector, DomainKey, Fault, Identity, KeyVersions, Lab, Test,
 };
 use crate::{Failure, selection};
 
@@ -60,10 +59,7 @@ pub(crate) async fn print_target(command: &CliCommand) {
         CliCommand::Cluster(Cluster::ForceQuorum(args)) => selection::data_dir(&args.cluster)
             .await
             .map(|data| describe_data_dir(&data)),
-        CliCommand::Fault(Fault::Inject(Inject::Kill(args))) => {
-            describe_control_target(&args.common.cluster).await
-        }
-        CliCommand::Fault(Fault::Inject(Inject::Flip(args) | Inject::Tear(args))) => {
+        CliCommand::Fault(Fault::Inject(args)) if args.fault.is_destructive() => {
             describe_control_target(&args.cluster).await
         }
         CliCommand::Identity(

@@ -132,8 +132,8 @@ enum Action {
         material: Template,
         algorithm: WrappingAlgorithm,
     },
-    /// Injects a fault. The plan contains placeholder nodes, which the interpreter replaces with these targets.
-    Fault(Box<FaultPlan>, Vec<Target>),
+    /// Injects a fault. The plan was parsed from these words, with placeholders for the nodes and the key.
+    Fault(Box<FaultPlan>, Vec<FaultWord>),
     Heal(Option<String>),
     AdvanceClock(Vec<FaultPlan>),
     Settle,
@@ -143,6 +143,15 @@ enum Action {
     Repeat(RepeatLimit, Vec<Statement>),
     Clients(u64, Vec<Statement>),
     Join,
+}
+
+/// A word of a `fault` line.
+#[derive(Debug, PartialEq)]
+enum FaultWord {
+    Text(String),
+    Node(Target),
+    /// The value of `--key`.
+    Key(Template),
 }
 
 /// A KMS call with its expected outcomes.

@@ -21,6 +21,7 @@ use keyrum_crypto::{
 };
 use keyrum_lab::scenario::Scenario;
 use keyrum_node::assembly::RunningNode;
+use keyrum_peers::faults::Faults;
 use keyrum_runtime::{SimulatedDiskLatency, TaskGroup};
 use keyrum_service::Service;
 use keyrum_state::Command;
@@ -88,6 +89,8 @@ pub(crate) struct ClusterContext {
     pub(crate) switched_off: Arc<SwitchedOff>,
     /// The mock backends of custom key stores, if the run uses any.
     pub(crate) key_stores: Option<MockKeyStores>,
+    /// The faults of each Region's KMS service. It is empty if the scenario has none.
+    pub(crate) service_faults: Vec<Arc<Faults>>,
     /// The TLS certificates, if the run has a fault that makes them expire.
     pub(crate) certificates: Option<Rc<Certificates>>,
 }

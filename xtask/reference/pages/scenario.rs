@@ -5,12 +5,11 @@
 
 use keyrum_reference::check_generated;
 
-use keyrum_lab::scenario::FaultKind;
+use keyrum_lab::scenario::{ExecutionMode, FaultKind, fault_table};
 use syn::{Expr, Item};
 
 use crate::markdown::{code, table};
 use crate::schema::{self, Schema, Syntax};
-use crate::serde_attributes::snake_case;
 use crate::source::{self, Definition, ExpressionContents, SourceTree};
 
 const PAGE: &str = "docs/reference/scenario.md";
@@ -85,6 +84,47 @@ fn fault_kinds(source: &SourceTree) -> String {
     table(&["Kind", "Settings", "Effect"], &rows)
 }
 
+/// Returns the table of faults by mode, followed by the numbered reasons for its gaps.
+fn faults_by_mode() -> String {
+    let mut reasons = Vec::new();
+    let mut cell = |error: Option<String>| {
+        let Some(error) = error else {
+            return "yes".to_owned();
+        };
+        let known = reasons.iter().position(|reason| *reason == error);
+        reasons.extend(known.is_none().then_some(error));
+        format!("no ({})", known.map_or(reasons.len(), |index| index + 1))
+    };
+    let mut rows = Vec::new();
+    for row in fault_table::rows() {
+        let on_processes =
+            [true, false].map(|power_loss| row.lab_error(ExecutionMode::Processes { power_loss }));
+        rows.push(vec![
+            code(row.words),
+            code(row.kind.name()),
+            cell(row.cluster_error.clone()),
+            cell(row.lab_error(ExecutionMode::Simulation)),
+            match on_processes {
+                [None, Some(_)] => "with `--power-loss`".to_owned(),
+                [error, _] => cell(error),
+            },
+        ]);
+    }
+    let notes = (1..)
+        .zip(reasons)
+        .map(|(number, reason)| vec![format!("{number}"), reason]);
+    table(
+        &[
+            "Example",
+            "Kind",
+            "Running cluster",
+            "`lab sim`",
+            "`lab run`",
+        ],
+        &rows,
+    ) + &table(&["Note", "Error message"], &Vec::from_iter(notes))
+}
+
 fn events(source: &SourceTree) -> String {
     let events = source.type_having("Event", "VoteWon");
     let row = |cells: Vec<&Expr>| {
@@ -113,6 +153,7 @@ fn the_page_is_current() {
     let root = source.type_having("Scenario", "title");
     check_generated(PAGE, "fields", &schema.sections(root));
     check_generated(PAGE, "faults", &fault_kinds(&source));
+    check_generated("docs/reference/faults.md", "modes", &faults_by_mode());
     check_generated(PAGE, "events", &events(&source));
     check_generated(PAGE, "workloads", &workloads(&source));
 }

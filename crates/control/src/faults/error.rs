@@ -28,6 +28,16 @@ pub enum FaultError {
     MockStores(#[from] std::io::Error),
 }
 
+impl FaultError {
+    /// Returns the message for a caller that only validates a fault, and so could not have changed anything.
+    pub fn cause(self) -> String {
+        match self {
+            Self::Invalid(cause) => cause,
+            other => other.to_string(),
+        }
+    }
+}
+
 impl From<FaultError> for ControlError {
     fn from(error: FaultError) -> Self {
         let message = error.to_string();

@@ -33,7 +33,7 @@ pub struct FaultInjector {
     /// The cluster's mock key stores.
     pub stores: MockStores,
     /// The faults that nodes inject when they start.
-    pub(super) rules: FaultRules,
+    pub rules: FaultRules,
 }
 
 impl FaultInjector {
@@ -173,7 +173,7 @@ impl FaultInjector {
     }
 
     /// Injects the `parts` of a fault into the running nodes, and stores its `rule` for the nodes that start later.
-    pub(super) async fn inject_rule(
+    pub async fn inject_rule(
         &self,
         rule: &FaultRule,
         parts: &[(NodeName, Fault)],

@@ -35,7 +35,7 @@ pub fn node_faults(spec: FaultSpec, nodes: &[NodeName]) -> Result<FaultParts, Fa
     fn require_named<T>(target: OrLeader<T>) -> Result<T, FaultError> {
         match target {
             OrLeader::Named(target) => Ok(target),
-            OrLeader::LeaderOf(region) => invalid(format!("the leader of {region} is not known")),
+            OrLeader::Role(region, role) => invalid(format!("the {role} of {region} is not known")),
         }
     }
     let resolve_targets = |targets: Vec<_>| {

@@ -24,7 +24,6 @@ use arc_swap::ArcSwap;
 use keyrum_runtime::spawn;
 use keyrum_server::ApiError;
 use keyrum_server::http::{Breakage, cancellable};
-use keyrum_server::protocol::model::Model;
 use keyrum_types::Region;
 use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
@@ -218,22 +217,24 @@ impl ApiFaults {
 
     /// Applies the matching faults to a request that does not pass through an endpoint, such as one from a client of
     /// the fault-injection lab. Returns the error to inject, if any.
+    /// `names` is a node's response to the request with the header `RESOLVE_NAMES_HEADER`, or null.
     pub async fn apply_without_endpoint(
         &self,
         operation: &str,
         region: &Region,
+        names: &serde_json::Value,
         executed: bool,
     ) -> Option<InjectedError> {
-        let operation = Model::get().operation(operation)?;
-        let on_silence = drop;
-        self.apply(
-            operation.name,
-            region,
-            &KeyAndCallerNames::default(),
-            executed,
-            on_silence,
-        )
-        .await
+        let names = serde_json::from_value(names.clone()).unwrap_or_default();
+        self.apply(operation, region, &names, executed, drop).await
+    }
+
+    /// Returns whether an active fault selects requests by their key or caller.
+    pub fn filters_by_name(&self) -> bool {
+        self.entries
+            .load()
+            .iter()
+            .any(|entry| entry.fault.key.is_some() || entry.fault.caller.is_some())
     }
 }
 

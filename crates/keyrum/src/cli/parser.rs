@@ -57,6 +57,7 @@ fn add_json(command: Command, parent: &str) -> Command {
 pub(crate) fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
     let mut args = Vec::from_iter(args.into_iter().map(Into::into));
     rename_json_file(&mut args);
+    super::fault::prepare(&mut args)?;
     let matches = command().try_get_matches_from(args)?;
     let mut innermost = &matches;
     while let Some((_, matches)) = innermost.subcommand() {

@@ -24,7 +24,7 @@ pub(crate) async fn run(command: cli::Fault) -> Result<ExitCode, Failure> {
         cli::Fault::Status(args) => {
             return status(&selection::controller(&args.cluster).await?, args.watch).await;
         }
-        cli::Fault::Inject(fault) => fault.into_request()?,
+        cli::Fault::Inject(args) => (args.fault.into_request()?, args.cluster),
     };
     inject(&selection::controller(&cluster).await?, request).await
 }

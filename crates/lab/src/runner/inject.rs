@@ -25,7 +25,7 @@ use keyrum_control::{Failure, clock, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
-use keyrum_types::{NodeId, Region};
+use keyrum_types::Region;
 use serde_json::Value;
 
 use super::fault_schedule::{FaultSchedule, FaultTransition};
@@ -52,12 +52,14 @@ enum Undo {
     ClearParts {
         /// The fault numbers of the parts that the nodes implement themselves.
         node_fault_numbers: Vec<u64>,
-        /// The nodes that the fault was injected on.
+        /// The nodes whose part a kill would clear.
         targets: Vec<NodeName>,
         /// Whether nftables rules drop packets for the fault.
         drops_packets: bool,
         /// The nodes to restart, because the fault may have stopped them.
         nodes_to_restart: Vec<NodeName>,
+        /// Whether the fault counts as effective even if its node never noticed it. A disk that is full at once does.
+        is_presumed_effective: bool,
         /// The fault number of the part that the endpoint implements.
         api_fault_number: Option<u64>,
     },
@@ -319,19 +321,17 @@ impl ScenarioInjector {
 
     /// Injects a fault and records its start. After an error, no part of the fault is active.
     async fn begin(&mut self, plan_index: usize, fault: &FaultPlan) -> Result<(), Failure> {
-        let (injector, region) = (processes::injector(&self.data_dir)?, fault.region());
-        let members: Vec<NodeId> = injector
-            .nodes_of(&region)
-            .iter()
-            .map(|node| node.id)
-            .collect();
-        let fault = fault.resolve_nodes(&members, self.observations.leader(region.as_str()))?;
+        let injector = processes::injector(&self.data_dir)?;
         let nodes = Vec::from_iter(injector.nodes.keys().cloned());
+        let fault =
+            fault.resolve_nodes(&nodes, |region| self.observations.leader(region.as_str()))?;
         let effects = fault.effects(&nodes, self.seed)?;
         let ended_by_kill = self.faults_ended_by(&effects, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
         window.cut_links = cut_links(&effects, &nodes);
-        let applied = self.apply(plan_index, &injector, effects).await;
+        let applied = self
+            .apply(plan_index, &injector, effects, fault.is_rule())
+            .await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
         for (ended_index, effects) in ended_by_kill {
             let window_index = self.active[&ended_index].0;
@@ -393,6 +393,7 @@ matches!(effect, Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }
                 drops_packets,
                 nodes_to_restart,
                 api_fault_number,
+                ..
             } = undo
                 && !node_fault_numbers.is_empty()
                 && nodes_to_restart.is_empty()
@@ -444,6 +445,9 @@ matches!(effect, Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }
 async fn clear_node_faults(injector: &FaultInjector, fault_numbers: &[u64]) -> u64 {
     let mut effects_total = 0;
     for fault_number in fault_numbers {
+        if let Err(error) = injector.rules.clear(Some(*fault_number)) {
+            output::print_stderr(&format!("could not delete the rule of a fault: {error}"));
+        }
         let cleared_by_node = injector.clear(Some(*fault_number)).await;
         effects_total += total_effects(&cleared_by_node, fault_numbers);
     }

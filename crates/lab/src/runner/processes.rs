@@ -13,6 +13,9 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::faults::FaultInjector;
 use keyrum_control::supervisor::protocol::{Reply, Request};
 use keyrum_node::data::DataDir;
+use keyrum_peers::NodeName;
+use keyrum_server::http::ProxyToken;
+use keyrum_types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
@@ -100,6 +103,19 @@ pub fn update_cluster_map(cluster_map: &ClusterMap, data_path: &Path) {
     cluster_map.set(nodes);
 }
 
+/// Reads a node's proxy token. With `--hosts`, only the node's own host has it.
+fn proxy_token(data_path: &Path, region: &str, id: NodeId) -> Option<ProxyToken> {
+    let data_dir = DataDir::read(data_path)
+        .ok()
+        .filter(|dir| !dir.record().is_multi_host())?;
+    let node = NodeName {
+        region: region.parse().ok()?,
+        id,
+    };
+    let token = std::fs::read_to_string(data_dir.admin_token_file(&node)).ok()?;
+    Some(ProxyToken::from_admin_token(&token))
+}
+
 /// A running cluster. Dropping it kills its supervisor process.
 pub(super) struct Cluster {
     child: Child,
@@ -161,7 +177,9 @@ impl Cluster {
 
     /// Returns a map of the nodes' API addresses, with the Regions in the given order.
     pub(super) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
-        let cluster_map = ClusterMap::new(regions.to_vec());
+        let (path, names) = (self.data_dir.clone(), regions.to_vec());
+        let cluster_map = ClusterMap::new(regions.to_vec())
+            .with_proxy_tokens(move |at| proxy_token(&path, &names[at.region], at.node));
         update_cluster_map(&cluster_map, &self.data_dir);
         Rc::new(cluster_map)
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyrum_node::topology::link::{self, LinkPlan};
-use keyrum_peers::SimulatedLink;
+use keyrum_peers::{NodeName, SimulatedLink};
 use keyrum_types::{NodeId, Region};
 use toml::Spanned;
 
@@ -123,12 +123,47 @@ impl Scenario {
             self.topology.check_node(peer)?;
         }
 
-        // The remaining checks apply only to a `[[fault]]` table that names its node by ID.
-        let (Some(NodeChoice::Number(node)), Origin::Listed) = (fault.node, fault.origin) else {
-            return Ok(());
-        };
+        // The remaining checks apply only to a `[[fault]]` table that names a node by ID.
         let first_region = self.topology.regions().swap_remove(0);
-        let region = fault.region.as_ref().unwrap_or(&first_region);
+        let own = (fault.region.clone().unwrap_or(first_region), fault.node);
+        let parties = fault
+            .parties()
+            .into_iter()
+            .map(|(region, node)| (region.to_string(), node));
+        for (region, node) in parties.chain([own]) {
+            if let (Some(NodeChoice::Number(node)), Origin::Listed) = (node, fault.origin) {
+                self.check_member(fault, &region, node)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the topology has the links, and the API the errors, that a fault of `keyrum fault` needs.
+    pub(super) fn check_command(&self, fault: &FaultPlan) -> Result<(), String> {
+        let mut nodes = Vec::new();
+        for region in self
+            .topology
+            .regions()
+            .iter()
+            .flat_map(|name| name.parse::<Region>())
+        {
+            nodes.extend((1..=self.topology.nodes()).map(|id| NodeName {
+                region: region.clone(),
+                id,
+            }));
+        }
+        // Any two different nodes will do.
+        let mut id = 0;
+        let example = fault.with_node_ids(|_, node| {
+            id += 1;
+            node.check_role(self.topology.nodes()).map(|()| id)
+        })?;
+        example.effects(&nodes, 0).map(drop)
+    }
+
+    /// Checks that a Region can have this node when a listed fault starts.
+    fn check_member(&self, fault: &FaultPlan, region: &String, node: NodeId) -> Result<(), String> {
+        let first_region = self.topology.regions().swap_remove(0);
         // These are the faults of the same Region that may start earlier. If this fault waits for an event, any of them
         // may.
         let earlier_faults = || {
@@ -147,7 +182,7 @@ impl Scenario {
         }
         let removes_target = |other: &FaultPlan| {
             other.kind == FaultKind::MemberRemoved
-                && other.node == fault.node
+                && other.node == Some(NodeChoice::Number(node))
                 && other.when.is_none()
                 && other.at < fault.at
         };

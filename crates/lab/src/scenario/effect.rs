@@ -1,8 +1,8 @@
 //! The effects of a fault: what a backend must do to links, processes, disks and clocks.
 //!
 //! [`FaultPlan::effects`](super::FaultPlan::effects) is the only code that interprets a fault. For example, an outage
-//! becomes one [`Effect::Link`] for each node of the Region, and an [`Effect::Api`]. The simulator and the runner of real
-//! processes match on effects without a wildcard, so neither can overlook a new one.
+//! becomes an [`Effect::Link`] for each node of the Region, an [`Effect::Service`] and an [`Effect::Api`]. The simulator
+//! and the runner of real processes match on effects without a wildcard, so neither can overlook a new one.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +35,8 @@ pub enum Effect {
     EraseDisk(NodeName),
     /// Replaces or delays responses. The backend chooses the fault's number.
     Api(ApiFaultInjection),
+    /// Gives the KMS service of these nodes, which are whole Regions, a lag, a hold or an outage.
+    Service(Vec<NodeName>, Fault),
     /// Breaks one mock key store, or both.
     KeyStore(KeyStoreFault, Option<MockStore>),
     /// Makes a node's clock wrong.
@@ -185,6 +187,8 @@ pub fn node_faults(effects: &[Effect]) -> Vec<(NodeName, Fault)> {
     for effect in effects {
         if let Effect::Link(link) = effect {
             faults.extend(link.node_fault().map(|fault| (link.node.clone(), fault)));
+        } else if let Effect::Service(nodes, fault) = effect {
+            faults.extend(nodes.iter().map(|node| (node.clone(), fault.clone())));
         }
     }
     faults

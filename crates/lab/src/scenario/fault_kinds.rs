@@ -6,6 +6,7 @@ mod descriptors;
 use std::fmt;
 
 use super::{ExecutionMode, StoreFault, Topology};
+pub(super) use descriptors::NO_POWER;
 
 /// A setting of a fault. Each variant is a field of [`FaultPlan`](super::FaultPlan), under its name in scenario files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,11 +188,18 @@ pub enum FaultKind {
     ClockRate,
     /// A fault of the mock XKS proxy or the mock HSM.
     Store(StoreFault),
+    /// New writes stay invisible to requests that choose no read mode, and to `eventual` reads.
+    Lag,
+    /// Messages between Regions wait, so transient states such as `Creating` do not end.
+    Hold,
+    /// Reads of the node's disk fail, which stops the node. Only `keyrum lab run` supports it.
+    ReadFails,
 }
 
 /// The properties of a kind of fault. [`FaultPlan::effects`](super::FaultPlan::effects) says what it does.
 struct Descriptor {
     name: &'static str,
+    example: Example,
     settings: &'static [Setting],
     component: Component,
     /// The fewest nodes per Region.
@@ -200,6 +208,15 @@ struct Descriptor {
     random: RandomUse,
     modes: Modes,
     why_no_effect: &'static str,
+}
+
+/// The words that inject a kind. The reference lists them, and a test runs them in every mode.
+#[derive(Clone, Copy)]
+pub(super) enum Example {
+    /// `keyrum fault` accepts these words too.
+    Command(&'static str),
+    /// The words, and why `keyrum fault` cannot inject them.
+    Lab(&'static str, &'static str),
 }
 
 /// The part of Keyrum that a fault affects.
@@ -285,6 +302,10 @@ impl FaultKind {
     /// Returns the part of Keyrum that the kind affects.
     pub fn component(self) -> Component {
         self.descriptor().component
+    }
+
+    pub(super) fn example(self) -> Example {
+        self.descriptor().example
     }
 
     pub(super) fn random_use(self) -> RandomUse {

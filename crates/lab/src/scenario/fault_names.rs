@@ -20,15 +20,9 @@ const CLI_NAMES: [(&str, FaultKind); 3] = [
 
 /// Returns the kind with this name. A name from `keyrum fault` yields the kind that it means for one node.
 fn parse_kind(text: &str) -> Result<FaultKind, String> {
-    let advice = match text {
-        "read-fails" => Some("a running node seldom reads its disk"),
-        "lag" => Some("set `propagation_delay` in [topology] instead"),
-        "hold" => Some("set `hold_transient` in [topology], or use `cut` with `when`, instead"),
-        _ => None,
-    };
-    if let Some(advice) = advice {
+    if text.contains(' ') {
         return Err(format!(
-            "only `keyrum fault {text}` injects this fault, and scenarios do not support it; {advice}"
+            "a kind is one word; write `inject = {text:?}` in a [[fault]] table instead"
         ));
     }
     let kind_names = FaultKind::ALL.map(|kind| (kind.name(), kind));
@@ -56,10 +50,42 @@ pub(super) fn known_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<S
     Ok(name)
 }
 
+impl FaultKind {
+    /// Returns the kind of a partition with this shape.
+    pub(super) fn of_shape(shape: PartitionShape) -> Self {
+        match shape {
+            PartitionShape::Halves => Self::Halves,
+            PartitionShape::Minority => Self::Minority,
+            PartitionShape::Bridge => Self::Bridge,
+            PartitionShape::Ring => Self::Ring,
+        }
+    }
+}
+
 impl FaultPlan {
     /// Resolves the fault's node settings, sets `kind` from its name, and removes the settings that only select the
     /// kind. As on the command line, `cut` and `delay` apply to a whole Region unless they name a node.
     pub(super) fn resolve(&mut self) -> Result<(), String> {
+        if let Some(text) = self.inject.take() {
+            let timing = Self {
+                name: String::new(),
+                lasts: self.lasts,
+                when: self.when,
+                ..Self::new(self.kind, self.at)
+            };
+            let has_only_timing = *self == timing;
+            self.replace_with_words(&text)?;
+            return has_only_timing.then_some(()).ok_or_else(|| {
+"a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`".to_owned()
+});
+        }
+        if self.name.is_empty() {
+            "table".clone_into(&mut self.name);
+            return Err(
+                "missing field `inject` (or `kind`), as in inject = \"cut us-east-1/leader\""
+                    .to_owned(),
+            );
+        }
         if let Some(node_setting) = self.node_setting.take() {
             self.node = Some(
                 node_setting
@@ -92,6 +118,17 @@ impl FaultPlan {
         };
         match self.shape {
             Some(_) => Err("only the fault kind `cut` accepts `shape`".to_owned()),
+            // The lab has these faults only in the words of `keyrum fault`.
+            None if matches!(
+                self.kind,
+                FaultKind::Lag | FaultKind::Hold | FaultKind::ReadFails
+            ) =>
+            {
+                self.check_settings()?;
+                let node = self.node.map(|node| format!("/{node}")).unwrap_or_default();
+                let region = self.region.as_deref().unwrap_or_default();
+                self.replace_with_words(&format!("{} {region}{node}", self.kind))
+            }
             None => Ok(()),
         }
     }
@@ -111,10 +148,7 @@ impl FaultPlan {
             .map_err(str::to_owned);
         }
         Ok(match shape {
-            Some(PartitionShape::Halves) => FaultKind::Halves,
-            Some(PartitionShape::Minority) => FaultKind::Minority,
-            Some(PartitionShape::Bridge) => FaultKind::Bridge,
-            Some(PartitionShape::Ring) => FaultKind::Ring,
+            Some(shape) => FaultKind::of_shape(shape),
             None if self.node.is_none() => FaultKind::Sever,
             None if self.peer.is_some() => FaultKind::CutPair,
             None if self.to.is_some() => FaultKind::CutCourier,

@@ -4,24 +4,34 @@
 use std::fmt;
 use std::time::Duration;
 
+use keyrum_control::faults::FaultSpec;
 use keyrum_peers::faults::PartitionShape;
 use keyrum_types::UnixMillis;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::{Direction, Event, FaultKind, NodeChoice, Rate, Setting, fault_names, time};
-use crate::formatting::{compact_duration, millis};
+use super::{
+    Direction, Event, ExecutionMode, FaultKind, NodeChoice, Rate, Setting, fault_names, time,
+};
+use crate::formatting::{compact_duration, millis, shell_quote};
 use crate::node_choice::NodeSetting;
 
-/// A fault that is injected at a fixed time or on an event. Every fault accepts `kind`, `at`, `when` and `region`. The
-/// other fields depend on the kind. A run is inconclusive unless each of these faults had an effect.
+/// A fault that is injected at a fixed time or on an event. A run is inconclusive unless each of these faults had an
+/// effect. Write `inject` and `at`, and optionally `for` and `when`. All other fields belong to the older form.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultPlan {
-    /// The kind of fault: a name that `keyrum fault` has, such as `"kill"` or `"cut"`, or one from the table of kinds.
-    /// `"cut"`, and `"delay"` with `latency`, affect one node if `node` is set, and otherwise the links between
-    /// Regions.
-    #[serde(rename = "kind", deserialize_with = "fault_names::known_name")]
+    /// The fault, as the words after `keyrum fault`, such as `"delay 50ms us-east-1/leader"`.
+    #[serde(default)]
+    pub(super) inject: Option<String>,
+    /// The fault's words, unless it was written in an older form.
+    #[serde(skip)]
+    pub(super) words: Vec<String>,
+    /// The parsed words, if `keyrum fault` has this fault.
+    #[serde(skip)]
+    pub(crate) spec: Option<FaultSpec>,
+    /// In the older form, the name of a kind, or `"kill"`, `"cut"` or `"flip"`.
+    #[serde(default, rename = "kind", deserialize_with = "fault_names::known_name")]
     pub(super) name: String,
     /// The kind, resolved from `name` and the settings.
     #[serde(skip)]
@@ -33,7 +43,8 @@ pub struct FaultPlan {
     /// too, and elect their first leader shortly after it.
     #[serde(deserialize_with = "time")]
     pub at: Duration,
-    /// How long the fault lasts. The fault must end before the scenario's `minutes` are over.
+    /// How long the fault lasts. The fault must end before the scenario's `minutes` are over. With `inject`, a fault
+    /// without a duration lasts until then.
     #[serde(default, rename = "for", deserialize_with = "some_time")]
     pub lasts: Option<Duration>,
     /// An event, such as `"vote-won"`. From the time `at` on, the fault waits for this event, and `region` and `node`
@@ -135,6 +146,9 @@ impl FaultPlan {
         Self {
             name: kind.name().to_owned(),
             kind,
+            inject: None,
+            words: Vec::new(),
+            spec: None,
             shape: None,
             at,
             lasts: None,
@@ -208,6 +222,9 @@ impl FaultPlan {
 
     /// Checks that the fault has all settings that its kind requires, no others than it accepts, and valid values.
     pub(super) fn check_settings(&self) -> Result<(), String> {
+        if self.spec.is_some() {
+            return Ok(());
+        }
         let (kind, accepted) = (self.kind, self.kind.settings());
         let specified: Vec<Setting> = self
             .specified_settings()
@@ -218,6 +235,7 @@ impl FaultPlan {
         if let Some(unsupported) = specified.iter().find(|setting| !accepted.contains(setting)) {
             let common = match self.origin {
                 Origin::Script => "",
+                _ if !self.words.is_empty() => "",
                 _ => "kind, at, region, ",
             };
             let names: String = accepted
@@ -232,7 +250,7 @@ impl FaultPlan {
         let is_required = |setting: &&Setting| match (setting, kind) {
             // A script can clear its faults with `heal`, so it needs `for` only if the effect depends on the duration.
             (Setting::For, _) => {
-                self.origin != Origin::Script
+                self.origin != Origin::Script && self.words.is_empty()
                     || matches!(kind, FaultKind::ClockDrift | FaultKind::Away)
             }
             (Setting::Percent, FaultKind::Answer) | (Setting::By, FaultKind::TimePasses) => false,
@@ -256,6 +274,29 @@ impl FaultPlan {
             return Err(format!("this fault requires `{missing}`"));
         }
         self.check_values()
+    }
+
+    /// Checks that a mode can inject the fault with its options. The error says why not, and names a mode that can.
+    pub(super) fn check_mode(&self, mode: ExecutionMode) -> Result<(), String> {
+        self.kind.check_mode(mode)?;
+        let loses_writes = !matches!(self.unsynced, None | Some(Unsynced::Kept));
+        if loses_writes && let Some(reason) = mode.power_loss_unsupported_reason() {
+            return Err(format!("`unsynced` must be \"kept\" here: {reason}"));
+        }
+        let reason = match self
+            .spec
+            .as_ref()
+            .filter(|_| mode == ExecutionMode::Simulation)
+        {
+            Some(FaultSpec::DiskFull { after: 1.., .. }) => {
+                "a simulated disk is full at once; omit --after"
+            }
+            Some(FaultSpec::Flip { file: Some(_), .. }) => {
+                "in a simulation, the seed chooses the file; omit it"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{reason}, or use `keyrum lab run`"))
     }
 
     /// Checks the ranges and the combinations of the settings' values.
@@ -319,10 +360,25 @@ impl FaultPlan {
     }
 }
 
-/// Formats the fault like a script's `fault` line, such as `isolate us-east-1/2 for=3s`.
+/// Formats the fault like a script's `fault` line, such as `cut us-east-1/2 --for 3s`.
 impl fmt::Display for FaultPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.kind)?;
+        if self.spec.is_some() {
+            return f.write_str(
+                &Vec::from_iter(self.words.iter().map(|word| shell_quote(word))).join(" "),
+            );
+        }
+        let is_older = self.words.is_empty();
+        let setting_text = |name: String, value: &str| match value {
+            _ if is_older => format!(" {name}={value}"),
+            "true" => format!(" --{}", name.replace('_', "-")),
+            _ => format!(" --{} {value}", name.replace('_', "-")),
+        };
+        f.write_str(if is_older {
+            self.kind.name()
+        } else {
+            &self.name
+        })?;
         let node = |node: NodeChoice| match &self.region {
             Some(region) => format!("{region}/{node}"),
             None => node.to_string(),
@@ -336,10 +392,12 @@ impl fmt::Display for FaultPlan {
         }
         for (setting, value) in self.specified_settings() {
             if !matches!(setting, Setting::Node | Setting::To) && value != "false" {
-                write!(f, " {setting}={value}")?;
+                f.write_str(&setting_text(setting.to_string(), &value))?;
             }
         }
-        self.when.map_or(Ok(()), |event| write!(f, " when={event}"))
+        self.when.map_or(Ok(()), |event| {
+            f.write_str(&setting_text("when".to_owned(), event.name()))
+        })
     }
 }
 

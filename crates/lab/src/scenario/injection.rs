@@ -1,5 +1,7 @@
 //! Resolves the targets of a scenario's fault, and translates it into [`Effect`]s, for real and simulated nodes alike.
 
+mod command;
+
 use std::time::Duration;
 
 use keyrum_control::discovery::leader::OrLeader;
@@ -33,13 +35,24 @@ impl FaultPlan {
 
     /// Returns whether the fault affects one particular node.
     pub fn has_node(&self) -> bool {
+        if self.spec.is_some() {
+            return self.node.is_some();
+        }
         self.kind.settings().contains(&Setting::Node) && self.between_regions != Some(true)
     }
 
-    /// Returns a copy of the fault with node IDs in place of roles, given the current members and leader of its Region.
+    /// Returns a copy of the fault with node IDs in place of roles, given the current members and leaders.
     /// If a random fault names a node that was removed, the next node is chosen instead.
-    pub fn resolve_nodes(&self, nodes: &[NodeId], leader: Option<NodeId>) -> Result<Self, String> {
-        let mut resolved = self.clone();
+    pub fn resolve_nodes(
+        &self,
+        all: &[NodeName],
+        leader_of: impl Fn(&Region) -> Option<NodeId>,
+    ) -> Result<Self, String> {
+        let ids_of =
+            |region: &Region| Vec::from_iter(members_of(all, region).iter().map(|node| node.id));
+        let mut resolved = self
+            .with_node_ids(|region, node| node.select_from(&ids_of(region), leader_of(region)))?;
+        let (nodes, leader) = (&ids_of(&self.region()), leader_of(&self.region()));
         if !self.has_node() {
             return Ok(resolved);
         }
@@ -53,19 +66,53 @@ impl FaultPlan {
         };
         let peer = match self.peer {
             Some(peer) => Some(peer.select_from(nodes, leader)?),
-            None => (self.kind == FaultKind::CutPair).then(|| next_node(nodes, node)),
+            None => (self.kind == FaultKind::CutPair && self.spec.is_none())
+                .then(|| next_node(nodes, node)),
         };
         (resolved.node, resolved.peer) =
             (Some(NodeChoice::Number(node)), peer.map(NodeChoice::Number));
         Ok(resolved)
     }
 
+    /// Returns a copy in which each node that a fault of `keyrum fault` names has the ID that `select` returns.
+    pub(super) fn with_node_ids(
+        &self,
+        mut select: impl FnMut(&Region, NodeChoice) -> Result<NodeId, String>,
+    ) -> Result<Self, String> {
+        let mut resolved = self.clone();
+        if self.parties().iter().all(|(_, node)| node.is_none()) {
+            return Ok(resolved);
+        }
+        for word in &mut resolved.words {
+            let parts = word.split_once('/');
+            if let Some((Ok(region), Ok(node))) =
+                parts.map(|(region, node)| (region.parse(), node.parse()))
+            {
+                *word = format!("{region}/{}", select(&region, node)?);
+            }
+        }
+        resolved.spec = Self::from_words(&resolved.words, self.origin)?.spec;
+        Ok(resolved)
+    }
+
+    /// Returns whether the fault also covers real nodes that are down, restart or join, as a fault of `keyrum fault` that
+    /// names no node does. In a released script, a kill ends a node's part of a plain `cut`.
+    pub(crate) fn is_rule(&self) -> bool {
+        let has_option = self.words.iter().any(|word| word.starts_with("--"));
+        let is_released =
+            self.kind == FaultKind::Sever && self.origin == Origin::Script && !has_option;
+        self.spec.is_some() && !is_released && self.parties().iter().all(|(_, node)| node.is_none())
+    }
+
     /// Returns the record of a fault that starts at `from_us`. Its nodes must already be resolved.
     pub fn window(&self, from_us: u64) -> FaultWindow {
+        let is_everywhere = self.spec.is_some()
+            && self.parties().is_empty()
+            && !matches!(self.kind, FaultKind::Store(_));
         FaultWindow {
             kind: self.kind.name().into(),
             description: self.to_string(),
-            region: Some(self.region().to_string()),
+            region: (!is_everywhere).then(|| self.region().to_string()),
             nodes: Vec::from_iter(self.node_id()),
             from_us,
             scheduled: self.origin != Origin::Random,
@@ -77,6 +124,9 @@ impl FaultPlan {
     /// selects the requests that an API fault affects.
     pub fn effects(&self, nodes: &[NodeName], seed: u64) -> Result<Vec<Effect>, String> {
         use FaultKind as Kind;
+        if let Some(spec) = &self.spec {
+            return self.command_effects(spec, nodes, seed);
+        }
         let (region, id) = (self.region(), self.node_id().unwrap_or_default());
         let node = NodeName {
             region: region.clone(),
@@ -126,6 +176,9 @@ impl FaultPlan {
             }
             Kind::Away => return with_partition(Effect::AdvanceClocksAtEnd(self.advance_ms())),
             Kind::Answer => self.answer_effect(seed)?,
+            Kind::Lag | Kind::Hold | Kind::ReadFails => {
+                unreachable!("`resolve` gives these a `spec`")
+            }
             Kind::HalfOpen => Effect::HalfOpen(node),
             Kind::CertificatesEnd => Effect::ExpireCertificates(region),
             Kind::Crash => Effect::Stop(vec![node], self.stop_mode()),
@@ -297,7 +350,7 @@ fn change_links(
     nodes: &[NodeName],
     change: LinkChange,
 ) -> Result<Vec<Effect>, String> {
-    let parts = faults::node_faults(selection, nodes).map_err(|error| error.to_string())?;
+    let parts = faults::node_faults(selection, nodes).map_err(|error| error.cause())?;
     let to_effect = |(node, part)| {
         let (Fault::Cut { with, direction }
         | Fault::Delay {

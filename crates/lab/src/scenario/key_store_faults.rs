@@ -38,6 +38,20 @@ impl StoreFault {
         Self::Dies,
     ];
 
+    /// Returns the kind of a fault of the mock key stores.
+    pub(super) fn of(fault: &KeyStoreFault) -> Self {
+        match fault {
+            KeyStoreFault::StoreSlow { .. } => Self::Slow,
+            KeyStoreFault::StoreRefuses { .. } => Self::Refuses,
+            KeyStoreFault::StoreGarbage => Self::Garbage,
+            KeyStoreFault::StoreWrongIntegrity => Self::WrongIntegrity,
+            KeyStoreFault::StoreForgets { .. } => Self::Forgets,
+            KeyStoreFault::StoreRotates { .. } => Self::Rotates,
+            KeyStoreFault::StoreLocksOut => Self::LocksOut,
+            KeyStoreFault::StoreDies => Self::Dies,
+        }
+    }
+
     /// Returns the fault in the form that the mock key stores accept. `latency` applies only to [`Self::Slow`].
     pub fn to_key_store_fault(self, latency: Duration) -> KeyStoreFault {
         match self {

@@ -13,6 +13,8 @@ pub mod effect;
 mod events;
 mod fault_kinds;
 mod fault_plan;
+pub mod fault_table;
+mod fault_words;
 mod injection;
 mod workloads;
 
@@ -421,22 +423,13 @@ impl Scenario {
         self.parsed.as_ref()
     }
 
-    /// Builds and validates the fault of a script's `fault` line from its settings.
+    /// Builds and validates the fault of a script's `fault` line from its words.
     pub(crate) fn script_fault(
         &self,
-        settings: serde_json::Value,
+        words: &[String],
         execution_mode: ExecutionMode,
     ) -> Result<FaultPlan, String> {
-        let mut fault = FaultPlan::deserialize(settings).map_err(|error| error.to_string())?;
-        fault.origin = Origin::Script;
-        fault.resolve()?;
-        // In a script, a link fault that names a Region but no node affects that Region's links to the other Regions.
-        if fault.kind.settings().contains(&Setting::BetweenRegions)
-            && fault.node.is_none()
-            && fault.region.is_some()
-        {
-            fault.between_regions = Some(true);
-        }
+        let mut fault = FaultPlan::from_words(words, Origin::Script)?;
         if fault.kind == FaultKind::CertificatesEnd {
             return Err(
                 "certificates expire at a fixed time, so this fault needs a [[fault]] table"
@@ -483,6 +476,16 @@ impl Scenario {
         kinds
     }
 
+    /// Returns whether the scenario may inject an [`effect::Effect::Service`].
+    pub fn has_service_faults(&self) -> bool {
+        let scripted = self
+            .script()
+            .into_iter()
+            .flat_map(|script| script.fault_kinds());
+        let mut kinds = scripted.chain(self.fault_kinds());
+        kinds.any(|kind| kind.component() == Component::Api)
+    }
+
     /// Returns the `[[workload]]` tables.
     pub fn workload_tables(&self) -> impl Iterator<Item = &WorkloadTable> {
         self.workload_tables.iter().map(Spanned::get_ref)
@@ -523,7 +526,11 @@ impl Scenario {
 
     /// Checks that a fault is valid for the execution mode, the topology and the length of the run.
     fn check_fault(&self, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
-        fault.kind.check(execution_mode, &self.topology)?;
+        fault.check_mode(execution_mode)?;
+        // For a network fault of `keyrum fault`, `check_command` finds out whether its links exist.
+        if fault.spec.is_none() || fault.kind.component() == Component::Disk {
+            fault.kind.check(execution_mode, &self.topology)?;
+        }
         fault.check_settings()?;
         // The standard workloads and a script can use custom key stores too.
         let has_stores = self.workload_tables().next().is_none()
@@ -553,7 +560,8 @@ impl Scenario {
                 "`between_regions` requires two Regions, but the topology has only one".to_owned(),
             );
         }
-        let affects_links = fault.kind.settings().contains(&Setting::BetweenRegions);
+        let affects_links =
+            fault.spec.is_none() && fault.kind.settings().contains(&Setting::BetweenRegions);
         if affects_links && !is_between_regions && self.topology.nodes() < 2 {
             return Err(
                 "each Region has only one node, so the only links are between Regions; set \
@@ -565,7 +573,9 @@ impl Scenario {
         self.check_region(fault.to.as_deref())?;
         let regions = self.topology.regions();
         let target_region = fault.region.as_deref().unwrap_or(&regions[0]);
-        if fault.kind == FaultKind::Answer {
+        if fault.spec.is_some() {
+            self.check_command(fault)?;
+        } else if fault.kind == FaultKind::Answer {
             // The API fault is built only to validate it, so its seed does not matter.
             fault.answer_effect(0)?;
         }
@@ -587,10 +597,6 @@ impl Scenario {
                         .to_owned(),
                 );
             }
-        }
-        let loses_writes = !matches!(fault.unsynced, None | Some(Unsynced::Kept));
-        if loses_writes && let Some(reason) = execution_mode.power_loss_unsupported_reason() {
-            return Err(format!("`unsynced` must be \"kept\" here: {reason}"));
         }
         if let Some(NodeChoice::Number(0)) = fault.node {
             return Err("nodes are numbered from 1".to_owned());

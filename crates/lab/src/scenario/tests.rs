@@ -455,9 +455,9 @@ fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
     assert!(kinds(PROCESSES_WITH_POWER_LOSS).contains(&FaultKind::LostWrites));
 }
 
-/// Catches a fault kind, event or setting that `all-faults.toml` does not explain, and an error in that file.
+/// Catches an event that `all-faults.toml` does not explain, and an error in that file.
 #[test]
-fn the_all_faults_example_explains_every_kind() {
+fn the_all_faults_example_explains_every_event() {
     let file = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../cluster-config/experiments/all-faults.toml"
@@ -474,12 +474,6 @@ fn the_all_faults_example_explains_every_kind() {
     };
     for event in Event::all() {
         assert!(explained(event.name()), "{event}");
-    }
-    for kind in FaultKind::ALL {
-        assert!(explained(kind.name()), "{kind}");
-        for setting in kind.settings() {
-            assert!(text.contains(&setting.to_string()), "{setting}");
-        }
     }
 }
 
@@ -606,5 +600,76 @@ fn the_tables_are_checked_against_each_other() {
             error.contains(cause) && error.contains(", line "),
             "{error}"
         );
+    }
+}
+
+/// Catches a fault whose words and whose older form have different effects.
+#[test]
+fn words_and_older_forms_have_the_same_effects() {
+    let names = ["us-east-1/1", "us-east-1/2", "us-east-1/3", "eu-west-1/1"];
+    let nodes = names.map(|name| name.parse().unwrap());
+    let effects = |text: &str| {
+        let words = Vec::from_iter(text.split(' ').map(str::to_owned));
+        let fault = FaultPlan::from_words(&words, Origin::Script).unwrap();
+        let fault = fault.resolve_nodes(&nodes, |_| Some(1)).unwrap();
+        format!("{} {:?}", fault.kind, fault.effects(&nodes, 7).unwrap())
+    };
+    for (words, older) in [
+        ("cut us-east-1/follower", "isolate us-east-1/2"),
+        (
+            "cut eu-west-1 us-east-1/2 --direction in",
+            "cut us-east-1/2 eu-west-1 direction=out",
+        ),
+        ("cut us-east-1 --shape minority", "minority"),
+        ("delay 5ms us-east-1", "distant us-east-1 latency=5ms"),
+        ("lose 5% us-east-1/2", "lose us-east-1/2 percent=5"),
+        (
+            "answer reset Sign --region eu-west-1",
+            "answer eu-west-1 answer=reset operations=Sign",
+        ),
+        (
+            "error us-east-1/2 slow=5ms",
+            "slow-disk us-east-1/2 latency=5ms",
+        ),
+        (
+            "kill us-east-1/2 --unsynced=torn",
+            "crash us-east-1/2 unsynced=torn",
+        ),
+        ("blackout us-east-1", "kill us-east-1"),
+        ("store-forgets", "store-forgets us-east-1"),
+        (
+            "clock-off us-east-1/2 --by -5s",
+            "clock-off us-east-1/2 by=-5s",
+        ),
+    ] {
+        assert_eq!(effects(words), effects(older));
+    }
+}
+
+/// Catches an example that a table rejects, and a table with `inject` whose mistake is ignored.
+#[test]
+fn a_table_takes_the_words_of_the_command_line() {
+    for row in fault_table::rows() {
+        let parsed = parse_fault(&format!("inject = '{}'\n[topology]\nnodes = 4", row.words));
+        assert_eq!(
+            parsed.is_ok(),
+            row.lab_error(ExecutionMode::Simulation).is_none(),
+            "{}: {parsed:?}",
+            row.words
+        );
+    }
+    for (table, cause) in [
+        ("", "missing field `inject`"),
+        ("inject = ''", "expected a fault"),
+        ("kind = 'cut us-east-1/1'", "inject = "),
+        ("inject = 'hold'\nkind = 'cut'", "only `at`"),
+        ("inject = 'lag'\nregion = 'eu-west-1'", "only `at`"),
+        ("inject = 'lag --for 1s'\nfor = '2s'", "multiple times"),
+        ("inject = 'kill us-east-1'", "blackout"),
+        ("inject = 'cut us-east-1/1 eu-west-1/4'", "no node 4"),
+        ("inject = 'cut us-east-1/1 for=1s'", "older form"),
+    ] {
+        let error = parse_fault(table).unwrap_err();
+        assert!(error.contains(cause), "{table}: {error}");
     }
 }

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use keyrum_server::protocol::model::Model;
 use keyrum_types::NodeId;
-use serde_json::json;
 
 use super::expectation::Comparison;
 use super::lexer::{self, Line};
@@ -406,8 +405,8 @@ impl Parser<'_> {
             ["fault", "heal", ..] => {
                 return usage("`fault heal`, or `fault heal $name` after `name = fault ...`");
             }
-            ["fault", kind, ref rest @ ..] => self
-                .parse_fault(kind, rest)
+            ["fault", kind, ..] => self
+                .parse_fault(&tokens[1..])
                 .map_err(|message| format!("fault {kind}: {message}"))?,
             ["fault"] => return usage("`fault KIND TARGET`, such as `fault cut us-east-1/leader`"),
             ["node", target] if target.contains('/') => {
@@ -479,8 +478,9 @@ impl Parser<'_> {
         // Without a list of Regions, the clocks of all Regions advance.
         let all_regions: Vec<&str> = self.regions.iter().map(String::as_str).collect();
         let advance = |region: &&str| {
+            self.region_index(region)?;
             self.scenario.script_fault(
-                json!({ "kind": "time-passes", "at": "0s", "by": by, "region": region }),
+                &["time-passes", region, "--by", by].map(str::to_owned),
                 self.execution_mode,
             )
         };

@@ -49,7 +49,10 @@ pub fn timeline(experiment: &Experiment) -> Vec<String> {
     for fault in &experiment.faults {
         let has_end_row = |end_us: u64| {
             let is_brief = end_us <= fault.from_us + BRIEF_FAULT_US;
-            fault.kind != "time-passes" && (!is_brief || fault.description.contains(" for="))
+            fault.kind != "time-passes"
+                && (!is_brief
+                    || fault.description.contains(" for=")
+                    || fault.description.contains(" --for"))
         };
         match fault.until_us {
             Some(end_us) if has_end_row(end_us) => {

@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Bytes;
+use hyper::header::HeaderName;
 use keyrum_consensus::ReadMode;
+use keyrum_endpoint::CONSISTENCY_IS_DEFAULT_HEADER;
+use keyrum_server::decision::{ASKS_DECISION_HEADER, CallDecision, Detail};
+use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use keyrum_server::protocol::query_response::member;
 use keyrum_server::sts::{CREATE_SESSION, percent_encode};
 use keyrum_types::NodeId;
@@ -14,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::cluster_map::{ClusterMap, NodeLocation};
 use super::recorder::{CallStart, Recorder};
+use super::session::Session;
 use super::transport::{ClientHost, Connection, RESPONSE_TIMEOUT};
 use crate::experiment::{DEFAULT_ACCOUNT, Outcome};
 use crate::seeded_rng::SeededRng;
@@ -28,8 +33,8 @@ const BACKOFF_MS: u64 = 100;
 /// How many times the limit on that pause doubles at most.
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 
-/// The date in the credential scope of all requests. The lab's nodes accept any credentials, and verify neither the
-/// date nor the signature.
+/// The date in the credential scope of a root user's requests. The lab's nodes accept any credentials, and verify
+/// neither the date nor the signature of these.
 const CREDENTIAL_DATE: &str = "20270115";
 const PLACEHOLDER_SIGNATURE: &str =
     "0000000000000000000000000000000000000000000000000000000000000000";
@@ -66,6 +71,8 @@ pub struct RecordingClient {
     connection: Connection,
     /// The identity for the next calls.
     pub caller: Caller,
+    /// Whether the read mode of the next calls is only a default, which a `lag` fault overrides.
+    pub has_default_reads: bool,
     /// The call number of the most recent attempt.
     pub last_call: usize,
     /// Whether any attempt of the most recent call had an unknown outcome.
@@ -93,6 +100,7 @@ impl RecordingClient {
             client,
             connection: Connection::default(),
             caller: Caller::default(),
+            has_default_reads: false,
             last_call: 0,
             had_unknown_attempt: false,
             attempts: 0,
@@ -176,19 +184,50 @@ impl RecordingClient {
 
     /// Makes one attempt, subject to the injected API faults.
     async fn attempt(&mut self, request: Request<'_>) -> Attempt {
+        let mut names = Value::Null;
+        let routed = Request {
+            node: None,
+            ..request
+        };
+        if self.cluster().api_faults.filters_by_name()
+            && let Ok(Outcome::Done(resolved)) =
+                self.execute(routed, Some(RESOLVE_NAMES_HEADER)).await
+        {
+            names = resolved;
+        }
+        if self.caller.role.is_some() {
+            let sts = Request {
+                operation: "AssumeRole",
+                ..request
+            };
+            for point in [
+                InjectionPoint::BeforeExecution,
+                InjectionPoint::AfterExecution,
+            ] {
+                if let Some((reason, is_transient)) =
+                    self.injected_error(sts, &Value::Null, point).await
+                {
+                    return (Outcome::NotDone(reason), is_transient);
+                }
+            }
+        }
         if let Some((reason, is_transient)) = self
-            .injected_error(request, InjectionPoint::BeforeExecution)
+            .injected_error(request, &names, InjectionPoint::BeforeExecution)
             .await
         {
             return (Outcome::NotDone(reason), is_transient);
         }
         let outcome = self
-            .execute(request)
+            .execute(
+                request,
+                self.has_default_reads
+                    .then_some(CONSISTENCY_IS_DEFAULT_HEADER),
+            )
             .await
             .unwrap_or_else(|outcome| outcome);
         if outcome.response().is_some()
             && let Some((reason, is_transient)) = self
-                .injected_error(request, InjectionPoint::AfterExecution)
+                .injected_error(request, &names, InjectionPoint::AfterExecution)
                 .await
         {
             return (Outcome::Unknown(reason), is_transient);
@@ -202,6 +241,7 @@ impl RecordingClient {
     async fn injected_error(
         &self,
         request: Request<'_>,
+        names: &Value,
         point: InjectionPoint,
     ) -> Option<(String, bool)> {
         let ClusterMap {
@@ -216,13 +256,13 @@ impl RecordingClient {
         let is_executed = point == InjectionPoint::AfterExecution;
         match timeout(
             RESPONSE_TIMEOUT,
-            api_faults.apply_without_endpoint(request.operation, &region, is_executed),
+            api_faults.apply_without_endpoint(request.operation, &region, names, is_executed),
         )
         .await
         {
             Ok(injected) => injected.map(|injected| {
                 let error = injected.error;
-                let is_transient = error.status >= 500 || error.code == "ThrottlingException";
+                let is_transient = error.status >= 500 || error.code.starts_with("Throttling");
                 (error.code.to_owned(), is_transient)
             }),
             Err(_) => Some((
@@ -233,30 +273,48 @@ impl RecordingClient {
     }
 
     /// Sends the request, after assuming the caller's role if there is one. Returns `Err` with the outcome if the call
-    /// got no usable response.
-    async fn execute(&mut self, request: Request<'_>) -> Result<Outcome, Outcome> {
+    /// got no usable response. `flag` is the name of a header to set.
+    async fn execute(
+        &mut self,
+        request: Request<'_>,
+        flag: Option<HeaderName>,
+    ) -> Result<Outcome, Outcome> {
         let account = self
             .caller
             .account
             .clone()
             .unwrap_or_else(|| DEFAULT_ACCOUNT.to_owned());
         // Without a role, the account ID serves as the access key ID.
-        let http = match self.caller.role.clone() {
-            None => self.request_builder(request, &account, "kms"),
-            Some(role) => {
-                let (key, token) = self.assume_role(request, &account, &role).await?;
-                self.request_builder(request, &key, "kms")
-                    .header("x-amz-security-token", token)
-            }
-        };
-        let http = http
+        let http = self
+            .request_builder(request, &account, "kms")
             .header("content-type", "application/x-amz-json-1.1")
+            .header(&ASKS_DECISION_HEADER, Detail::Brief.header_value())
             .header(
                 "x-amz-target",
                 format!("TrentService.{}", request.operation),
             )
             .header("x-keyrum-consistency", request.reads.name());
-        let response = self.send(request, http, request.input.to_string()).await?;
+        let mut http = flag
+            .into_iter()
+            .fold(http, |http, name| http.header(name, "true"));
+        let input = request.input.to_string();
+        if let Some(role) = self.caller.role.clone() {
+            let session = self.assume_role(request, &account, &role).await?;
+            let (region, now) = (
+                &self.cluster().regions[request.region],
+                self.host.world.clock.now(),
+            );
+            let signed = session.sign(http, &input, region, now);
+            http = signed.ok_or_else(|| {
+                Outcome::NotDone(format!(
+                    "cannot sign as the role {role}: a header is invalid"
+                ))
+            })?;
+        }
+        let mut response = self.send(request, http, input).await?;
+        if let Some(decision) = CallDecision::take_from(response.headers_mut()) {
+            self.recorder.set_decision(self.last_call, decision);
+        }
         let is_unknown = response
             .headers()
             .get("x-keyrum-outcome")
@@ -270,13 +328,13 @@ impl RecordingClient {
         Ok(outcome_of(response.status().as_u16(), is_unknown, body))
     }
 
-    /// Returns the access key ID and the token of a new session. STS is always called through the endpoint.
+    /// Returns a new session. STS is always called through the endpoint.
     async fn assume_role(
         &mut self,
         request: Request<'_>,
         account: &str,
         role: &str,
-    ) -> Result<(String, String), Outcome> {
+    ) -> Result<Session, Outcome> {
         let request = Request {
             node: None,
             ..request
@@ -301,16 +359,13 @@ impl RecordingClient {
                 .send(request, http(self), form(CREATE_SESSION, "Role"))
                 .await?;
         }
-        let element = |name| member(response.body(), name);
         let cause = || {
             format!(
                 "cannot assume the role {role}: {}",
-                element("Message").unwrap_or_default()
+                member(response.body(), "Message").unwrap_or_default()
             )
         };
-        element("AccessKeyId")
-            .zip(element("SessionToken"))
-            .ok_or_else(|| Outcome::NotDone(cause()))
+        Session::from_response(response.body()).ok_or_else(|| Outcome::NotDone(cause()))
     }
 
     /// Starts an HTTP request whose `Authorization` header selects the access key, Region and service. The signature is

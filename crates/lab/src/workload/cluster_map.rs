@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use keyrum_endpoint::api_faults::ApiFaults;
+use keyrum_server::http::ProxyToken;
 use keyrum_types::NodeId;
 
 /// Identifies a node within the cluster, by its Region and its node ID.
@@ -36,6 +37,9 @@ impl fmt::Display for NodeLocation {
     }
 }
 
+/// Returns the token with which a proxy authenticates to a node, if it is known.
+type ProxyTokens = Box<dyn Fn(NodeLocation) -> Option<ProxyToken>>;
+
 /// The Regions of a cluster and the addresses of their current nodes.
 #[derive(Default)]
 pub struct ClusterMap {
@@ -45,6 +49,7 @@ pub struct ClusterMap {
     pub api_faults: Arc<ApiFaults>,
     nodes: RefCell<BTreeMap<NodeLocation, String>>,
     version: Cell<u64>,
+    pub(super) proxy_tokens: Option<ProxyTokens>,
 }
 
 impl ClusterMap {
@@ -54,6 +59,15 @@ impl ClusterMap {
             regions,
             ..Self::default()
         }
+    }
+
+    /// Lets clients ask the nodes for the names of a request's key and caller, by which API faults select requests.
+    pub fn with_proxy_tokens(
+        mut self,
+        token_of: impl Fn(NodeLocation) -> Option<ProxyToken> + 'static,
+    ) -> Self {
+        self.proxy_tokens = Some(Box::new(token_of));
+        self
     }
 
     /// Replaces the nodes. Each node maps to the `HOST:PORT` of its API.

@@ -12,6 +12,7 @@ mod client;
 pub mod cluster_map;
 mod kinds;
 pub mod recorder;
+mod session;
 mod transport;
 mod worker;
 

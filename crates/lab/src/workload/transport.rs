@@ -12,6 +12,7 @@ use keyrum_endpoint::{Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts};
 use keyrum_runtime::World;
 use keyrum_server::http::client;
 use keyrum_server::http::{Handler as _, IncomingRequest};
+use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use tokio::time::timeout;
 
 use super::cluster_map::{ClusterMap, NodeLocation};
@@ -28,10 +29,17 @@ pub struct ClientHost {
     pub(crate) world: World,
     /// The cluster's Regions and nodes.
     pub cluster: Rc<ClusterMap>,
-    /// The router. It is created on first use, because it starts a task on the host's runtime.
-    router: OnceCell<(ProxyTargets, Proxy)>,
+    router: Router,
+    /// The router of the requests that only ask for names. It alone authenticates to the nodes as a proxy.
+    name_router: Router,
+}
+
+#[derive(Default)]
+struct Router {
+    /// It is created on first use, because it starts a task on the host's runtime.
+    proxy: OnceCell<(ProxyTargets, Proxy)>,
     /// The version of the cluster map that the router was last configured with.
-    router_version: Cell<u64>,
+    version: Cell<u64>,
 }
 
 impl ClientHost {
@@ -41,14 +49,20 @@ impl ClientHost {
         Rc::new(Self {
             world,
             cluster,
-            router: OnceCell::new(),
-            router_version: Cell::new(0),
+            router: Router::default(),
+            name_router: Router::default(),
         })
     }
 
     /// Sends a request through the endpoint's router.
     pub(super) async fn route(&self, request: Request<Bytes>) -> Response<Bytes> {
-        let (nodes, proxy) = self.router.get_or_init(|| {
+        let asks_names = request.headers().contains_key(RESOLVE_NAMES_HEADER);
+        let router = if asks_names {
+            &self.name_router
+        } else {
+            &self.router
+        };
+        let (nodes, proxy) = router.proxy.get_or_init(|| {
             let nodes = ProxyTargets::new(&self.world);
             (
                 nodes.clone(),
@@ -57,17 +71,24 @@ impl ClientHost {
         });
         let cluster = &self.cluster;
         // Update the router's targets if the cluster's nodes have changed.
-        if self.router_version.replace(cluster.version()) != cluster.version() {
+        if router.version.replace(cluster.version()) != cluster.version() {
             let region_targets = |(region, name): (usize, &String)| {
                 let locations = cluster
                     .nodes_of(region)
                     .into_iter()
                     .map(|node| NodeLocation { region, node });
-                let addresses = locations.filter_map(|location| cluster.address(location));
-                let nodes = addresses.map(|addr| ProxyTarget {
-                    addr,
-                    token: None,
-                    mutual_tls: None,
+                let nodes = locations.filter_map(|location| {
+                    // Without its token, a node would execute a request for names, so it must get none.
+                    let token = if asks_names {
+                        Some(cluster.proxy_tokens.as_ref()?(location)?)
+                    } else {
+                        None
+                    };
+                    Some(ProxyTarget {
+                        addr: cluster.address(location)?,
+                        token,
+                        mutual_tls: None,
+                    })
                 });
                 Some((name.parse().ok()?, nodes.collect()))
             };

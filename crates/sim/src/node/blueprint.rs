@@ -15,7 +15,7 @@ use keyrum_node::assembly::{Blueprint, NodeError, StartRecord, Storage};
 use keyrum_peers::{Links, NodeName};
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
-use keyrum_server::http::Options;
+use keyrum_server::http::{Options, ProxyToken};
 use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Settings};
 use keyrum_store::StoreConfig;
 use keyrum_types::NodeId;
@@ -97,6 +97,11 @@ impl Machine {
             remote_regions,
             service: Settings {
                 test_clock: true,
+                faults: self
+                    .cluster
+                    .service_faults
+                    .get(self.location.region)
+                    .cloned(),
                 hold_transient: topology.hold_transient,
                 domain_keys: Some(self.domain_keys.clone()),
                 key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
@@ -107,10 +112,17 @@ impl Machine {
                 default_account: account(),
                 consistency: ReadMode::Linearizable,
                 weakest_read_mode: ReadMode::Eventual,
+                is_test_cluster: true,
                 credentials: AcceptedCredentials::Any,
             },
             console: None,
-            api: (listen_on(API_PORT), Options::default()),
+            api: (
+                listen_on(API_PORT),
+                Options {
+                    proxy: Some(ProxyToken::from_admin_token(CLUSTER)),
+                    ..Options::default()
+                },
+            ),
             admin: (listen_on(ADMIN_PORT), Options::default()),
             admin_token: CLUSTER.to_owned(),
             host_routes: None,

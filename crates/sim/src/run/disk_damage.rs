@@ -11,6 +11,7 @@
 
 use std::path::Path;
 
+use keyrum_lab::scenario::Origin;
 use keyrum_lab::state_checks::Finding;
 use keyrum_store::SimDisk;
 
@@ -56,9 +57,11 @@ impl DiskDamage {
 }
 
 impl Run {
-    /// Flips one bit in the stored data of a node that this fault has stopped.
+    /// Flips one bit in the stored data of a node that is down. A random fault must have stopped the node itself.
     pub(crate) fn flip_bit(&mut self, location: NodeLocation, fault: usize) {
-        if !self.may_damage_disk(location) || self.down.get(&location) != Some(&fault) {
+        let is_random = self.plan[fault].origin == Origin::Random;
+        if !self.may_damage_disk(location) || is_random && self.down.get(&location) != Some(&fault)
+        {
             return;
         }
         let (host, random) = (location.host(), self.rng.number());

@@ -16,6 +16,7 @@
 //! - Adding a Region during a run.
 
 mod links;
+mod service;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,6 +32,7 @@ use keyrum_lab::scenario::{Direction, FaultKind, FaultPlan};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
 use keyrum_store::{CrashMode, SimDisk, Store, StoreConfig, StoreError};
+use keyrum_types::Region;
 
 use super::membership::ChangeKind;
 use super::{FaultAction, RUN, Run};
@@ -193,22 +195,21 @@ impl Run {
     /// Resolves targets such as "leader" to nodes, and translates the fault. It changes nothing yet.
     fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
         let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
-        let members: Vec<_> = self
-            .roster
-            .nodes_in(region)
-            .iter()
-            .map(|location| location.node)
-            .collect();
-        let leader = self
-            .leader_of(region)
-            .map_or(members[0], |leader| leader.node);
+        let leader_of = |region: &Region| {
+            let index = index_of(region);
+            Some(
+                self.leader_of(index)
+                    .unwrap_or(self.roster.nodes_in(index)[0])
+                    .node,
+            )
+        };
         let nodes: Vec<NodeName> = self
             .roster
             .all()
             .into_iter()
             .map(cluster::node_name)
             .collect();
-        let fault = fault.resolve_nodes(&members, Some(leader))?;
+        let fault = fault.resolve_nodes(&nodes, leader_of)?;
         Ok(InjectedFault {
             effects: fault.effects(&nodes, self.seed)?,
             region,
@@ -269,6 +270,9 @@ impl Run {
                         .inject(fault)
                         .map_err(|error| error.to_string())?;
                     self.injected_mut(number).api_fault_id = Some(id);
+                }
+                Effect::Service(nodes, fault) => {
+                    self.inject_into_service(number, &nodes, &fault)?
                 }
                 Effect::KeyStore(fault, only) => {
                     if let Some(key_stores) = &self.key_stores {
@@ -429,6 +433,7 @@ impl Run {
                 let cleared = self.cluster_map.api_faults.clear(Some(id));
                 cleared.iter().map(|fault| fault.answered).sum()
             }),
+            Effect::Service(..) => self.clear_in_service(number),
             Effect::KeyStore(..) => self
                 .key_stores
                 .as_ref()

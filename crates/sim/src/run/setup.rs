@@ -34,7 +34,9 @@ use keyrum_lab::workload::recorder::Recorder;
 use keyrum_lab::workload::{
     ClientHost, ClientProgress, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind,
 };
+use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Blocking, World};
+use keyrum_server::http::ProxyToken;
 use keyrum_store::SimDisk;
 use keyrum_types::{Mechanism, NodeId, Switches};
 use tokio::time::sleep;
@@ -199,6 +201,15 @@ impl RunSetup<'_> {
             effects,
             key_stores,
             certificates: None,
+            service_faults: (0..self.regions)
+                .filter(|_| scenario.is_some_and(Scenario::has_service_faults))
+                .map(|region| {
+                    Faults::new(
+                        &cluster::region(region),
+                        Arc::new(SeededEntropy::new(seed, "service faults")),
+                    )
+                })
+                .collect(),
         }
     }
 
@@ -361,7 +372,10 @@ impl RunSetup<'_> {
         let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
         let phase = Rc::new(Cell::new(Phase::Load));
         let recording = Recording::new(recorder(self));
-        let cluster_map = Rc::new(ClusterMap::new(self.region_names()));
+        let cluster_map = Rc::new(
+            ClusterMap::new(self.region_names())
+                .with_proxy_tokens(|_| Some(ProxyToken::from_admin_token(cluster::CLUSTER))),
+        );
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         let shared_machines = Rc::new(RefCell::new(machines.to_vec()));
         let workload_context = WorkloadContext {

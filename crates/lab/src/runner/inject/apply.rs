@@ -6,8 +6,10 @@ use keyrum_control::Failure;
 use keyrum_control::faults::FaultInjector;
 use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
 use keyrum_endpoint::api_faults::ApiFaultInjection;
+use keyrum_node::fault_rules::FaultRule;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::Fault;
+use keyrum_peers::faults::{Fault, NodeOrRegion};
+use keyrum_runtime::World;
 use keyrum_server::admin::bodies::AdvanceClockRequest;
 use keyrum_types::Region;
 
@@ -21,12 +23,13 @@ const ONLY_SIMULATED: &str = "real processes do not support this fault; use `key
 
 impl ScenarioInjector {
     /// Executes a fault's effects, and returns the action that ends them. Returns `None` for an instantaneous fault,
-    /// such as a membership change.
+    /// such as a membership change. With `is_rule`, nodes that start later inject their parts too.
     pub(super) async fn apply(
         &mut self,
         plan_index: usize,
         injector: &FaultInjector,
         effects: Vec<Effect>,
+        is_rule: bool,
     ) -> Result<Option<Undo>, Failure> {
         let (mut parts, mut api_faults, mut undos) = (Vec::new(), Vec::new(), Vec::new());
         for effect in effects {
@@ -35,6 +38,9 @@ impl ScenarioInjector {
                     parts.push((link.node.clone(), link.node_fault().ok_or(ONLY_SIMULATED)?))
                 }
                 Effect::Disk(node, change) => parts.push((node, change.node_fault())),
+                Effect::Service(nodes, fault) => {
+                    parts.extend(nodes.into_iter().map(|node| (node, fault.clone())))
+                }
                 Effect::Api(fault) => api_faults.push(fault),
                 Effect::Stop(nodes, how) => undos.push(self.stop(nodes, how).await?),
                 Effect::Corrupt(node, corruption, file) => {
@@ -81,7 +87,7 @@ impl ScenarioInjector {
         }
         if !parts.is_empty() || !api_faults.is_empty() {
             undos.push(
-                self.inject_parts(plan_index, injector, parts, api_faults.pop())
+                self.inject_parts(plan_index, injector, parts, api_faults.pop(), is_rule)
                     .await?,
             );
         }
@@ -147,16 +153,18 @@ impl ScenarioInjector {
         corruption: Corruption,
         file: Option<String>,
     ) -> Result<(), Failure> {
-        self.request_for_node(|node| Request::Kill { node, for_ms: None }, node)
-            .await?;
+        // As on the command line, an earlier fault may have killed the node.
+        let was_up = !self.restartable(vec![node.clone()])?.is_empty();
+        if was_up {
+            self.kill_all_or_none(std::slice::from_ref(node)).await?;
+        }
         let corrupt = |node| Request::Damage {
             node,
             corruption,
             file: file.unwrap_or_else(|| "journal".to_owned()),
         };
         if let Err(failure) = self.request_for_node(corrupt, node).await {
-            self.request_for_node(|node| Request::Restart { node }, node)
-                .await?;
+            self.restart(vec![node.clone()]).await?;
             return Err(failure);
         }
         Ok(())
@@ -178,12 +186,18 @@ impl ScenarioInjector {
         injector: &FaultInjector,
         faults: Vec<(NodeName, Fault)>,
         api_fault: Option<ApiFaultInjection>,
+        is_rule: bool,
     ) -> Result<Undo, Failure> {
+        let is_presumed_effective = matches!(faults[..], [(_, Fault::DiskFull { after: 0 })]);
         let stopping = faults.iter().filter(|(_, fault)| fault.stops_node());
         let nodes_to_restart = stopping.map(|(node, _)| node.clone()).collect();
-        let targets = faults.iter().map(|(node, _)| node.clone()).collect();
+        let targets = faults
+            .iter()
+            .filter(|_| !is_rule)
+            .map(|(node, _)| node.clone())
+            .collect();
         let (drops_packets, fault_numbers) = self
-            .inject_node_faults(plan_index, faults, injector)
+            .inject_node_faults(plan_index, faults, injector, is_rule)
             .await?;
         let mut api_fault_number = None;
         if let Some(mut api_fault) = api_fault {
@@ -197,6 +211,7 @@ impl ScenarioInjector {
             targets,
             drops_packets,
             nodes_to_restart,
+            is_presumed_effective,
             api_fault_number,
         })
     }
@@ -208,6 +223,7 @@ impl ScenarioInjector {
         plan_index: usize,
         faults: Vec<(NodeName, Fault)>,
         injector: &FaultInjector,
+        is_rule: bool,
     ) -> Result<(bool, Vec<u64>), Failure> {
         let (packet_faults, emulated_faults): (Vec<_>, Vec<_>) = faults
             .into_iter()
@@ -215,6 +231,9 @@ impl ScenarioInjector {
         let mut node_fault_numbers = Vec::new();
         for batch in batch_by_node(emulated_faults) {
             let injection = async {
+                if is_rule {
+                    return self.inject_rule(injector, batch).await;
+                }
                 let number = injector.allocate_number(&batch).await?;
                 self.program_faults.register_lab_fault(number);
                 injector.inject_parts(number, &batch, None).await?;
@@ -237,6 +256,37 @@ impl ScenarioInjector {
             return Err(failure);
         }
         Ok((true, node_fault_numbers))
+    }
+
+    /// Injects the parts of the running nodes, and stores all parts for nodes that start later. Returns their number.
+    async fn inject_rule(
+        &self,
+        injector: &FaultInjector,
+        mut parts: Vec<(NodeName, Fault)>,
+    ) -> Result<u64, Failure> {
+        let rule_part = |(node, fault): &(NodeName, Fault)| {
+            // A part that a whole Region shares also covers the nodes that join it.
+            let mut members = injector.nodes_of(&node.region).into_iter();
+            let is_shared = members.all(|member| parts.contains(&(member, fault.clone())));
+            let target = NodeOrRegion {
+                region: node.region.clone(),
+                node: (!is_shared).then_some(node.id),
+            };
+            (Some(target), fault.clone())
+        };
+        let rule_parts = parts.iter().map(rule_part).collect();
+        let running = injector.cluster.running_nodes().await?;
+        parts.retain(|(node, _)| running.contains(node));
+        let number = injector.allocate_number(&parts).await?;
+        self.program_faults.register_lab_fault(number);
+        let rule = FaultRule {
+            number,
+            parts: rule_parts,
+            since: World::real().clock.now(),
+            for_ms: None,
+        };
+        injector.inject_rule(&rule, &parts).await?;
+        Ok(number)
     }
 
     /// Requests a power loss from the supervisor. Returns the number of changes that the nodes lost, or `None` if they

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     PowerCut, RETRY_INTERVAL, RETRY_TIMEOUT, ScenarioInjector, Undo, clear_node_faults,
-    new_node_name, processes,
+    new_node_name, observer, processes,
 };
 
 impl ScenarioInjector {
@@ -24,6 +24,7 @@ impl ScenarioInjector {
                 node_fault_numbers,
                 drops_packets,
                 nodes_to_restart,
+                is_presumed_effective,
                 api_fault_number,
                 ..
             } => {
@@ -42,7 +43,11 @@ impl ScenarioInjector {
                     )
                     .await;
                 }
-                let stopped = !nodes_to_restart.is_empty();
+                let mut stopped = is_presumed_effective;
+                for node in &nodes_to_restart {
+                    let status = observer::node_status(&self.data_dir, node).await;
+                    stopped |= status.is_none_or(|status| status.stopped.is_some());
+                }
                 // A node that stopped because of the fault cannot report its effect count, so count at least one
                 // effect.
                 self.windows[window_index].effects = Some(if stopped {
@@ -76,7 +81,7 @@ impl ScenarioInjector {
     }
 
     /// Restarts those of `nodes` that are [restartable](Self::restartable).
-    async fn restart(&self, nodes: Vec<NodeName>) -> Result<(), Failure> {
+    pub(super) async fn restart(&self, nodes: Vec<NodeName>) -> Result<(), Failure> {
         for node in self.restartable(nodes)? {
             self.request_for_node(|node| Request::Restart { node }, &node)
                 .await?;
@@ -114,14 +119,15 @@ impl ScenarioInjector {
     }
 
     /// Returns those of `nodes` that are still members of their group, and that no other active fault keeps down.
-    fn restartable(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
+    pub(super) fn restartable(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
         let injector = processes::injector(&self.data_dir)?;
         let is_kept_down = |node: &NodeName| {
             self.active.values().any(|(_, undo)| match undo {
                 Undo::Restart(nodes) | Undo::RestorePower(PowerCut { nodes, .. }) => {
                     nodes.contains(node)
                 }
-                _ => false,
+                Undo::Replace(corrupted) => corrupted == node,
+                Undo::ClearParts { .. } | Undo::Resume(_) | Undo::ClearKeyStore(_) => false,
             })
         };
         nodes.retain(|node| injector.nodes.contains_key(node) && !is_kept_down(node));
@@ -133,7 +139,11 @@ impl ScenarioInjector {
         let restarted = self
             .request_for_node(|node| Request::Restart { node }, node)
             .await;
-        let Err(error) = restarted else { return Ok(()) };
+        let error = match restarted {
+            Err(error) => error,
+            Ok(()) if self.stops_while_catching_up(node).await => "it stopped again".into(),
+            Ok(()) => return Ok(()),
+        };
         output::print_stderr(&format!(
             "replacing {node}, which failed to restart: {error}"
         ));
@@ -143,6 +153,31 @@ impl ScenarioInjector {
         let next = new_node_name(&injector, &node.region);
         self.request_with_retries(|node| Request::Add { node }, &next)
             .await
+    }
+
+    /// Returns whether a restarted node stops before it has caught up. Only its leader can show it that a torn journal
+    /// has lost acknowledged entries.
+    async fn stops_while_catching_up(&self, node: &NodeName) -> bool {
+        let (deadline, mut committed) = (Instant::now() + RETRY_TIMEOUT, None);
+        while Instant::now() < deadline {
+            if committed.is_none()
+                && let Some(id) = self.observations.leader(node.region.as_str())
+            {
+                let leader = NodeName { id, ..node.clone() };
+                committed = observer::node_status(&self.data_dir, &leader)
+                    .await
+                    .and_then(|status| status.committed);
+            }
+            let status = observer::node_status(&self.data_dir, node).await;
+            match status.filter(|status| status.stopped.is_none()) {
+                None => return true,
+                // Another fault may keep the node from catching up, and must not have to wait for it.
+                Some(_) if !self.active.is_empty() => break,
+                Some(status) if committed.is_some() && status.applied >= committed => break,
+                Some(_) => sleep(RETRY_INTERVAL).await,
+            }
+        }
+        false
     }
 
     /// Requests a membership change. The change needs a leader, so it is retried for up to [`RETRY_TIMEOUT`].

@@ -1,6 +1,7 @@
 //! Describes each kind of fault in one row. No column has a default, and a kind without a row does not compile.
 
 use super::Component::*;
+use super::Example::*;
 use super::Modes::*;
 use super::RandomUse::*;
 use super::Setting::*;
@@ -25,6 +26,10 @@ const NO_CLIENT: &str = "no client used the node meanwhile";
 const NO_STORE_REQUEST: &str = "no request reached a custom key store meanwhile";
 const NO_MESSAGE: &str =
     "no message used the affected links meanwhile; make the fault last longer, or add traffic";
+const NO_LAGGING_READ: &str = "no request could lag meanwhile; call without `reads=`, or give a workload `reads = \"eventual\"`";
+const NOTHING_HELD: &str =
+    "no message between Regions and no rotation waited for it; replicate or rotate a key meanwhile";
+const NO_READ: &str = "the node did not read its disk meanwhile; it does so to send a snapshot, and to query its history";
 
 // Why a mode cannot inject a fault, and which mode can.
 const CANNOT_PAUSE: &str = "a simulated node cannot be paused; use `stall`, which holds back all of the \
@@ -45,9 +50,19 @@ const TCP_RETRANSMITS: &str = "between real processes, TCP retransmits the data 
 const ONE_PROCESS: &str = "the lab cannot start a second node on the data directory of a real process; use \
     `keyrum lab sim`";
 const COMBINED_FAULT: &str = "only `keyrum lab sim` supports this fault; with real processes, combine the \
-    faults `sever` and `time-passes` instead";
+    faults `cut` and `time-passes` instead";
 const LONG_CERTIFICATES: &str = "the certificates of real processes are valid for days; use `keyrum lab sim`, \
     whose certificates can expire during a run";
+const CANNOT_FAIL_READS: &str = "reads of a simulated disk cannot fail; use `keyrum lab run`";
+const ONE_NODE: &str = "`keyrum fault kill` stops one node at a time; repeat it for each node, or use `keyrum lab sim`";
+pub(in crate::scenario) const NO_POWER: &str = "the kernel still flushes the unsynced writes of a killed process; \
+    use `keyrum lab sim`, or `keyrum lab run --power-loss`";
+const TWO_CUTS: &str = "a running cluster needs two faults for this, `cut NODE` and `cut NODE --clients`; \
+    inject both, or use `keyrum lab sim`";
+const CLUSTER_COMMAND: &str = "on a running cluster, this is no fault; run `keyrum cluster add` or \
+    `keyrum cluster remove`, or use `keyrum lab sim`";
+const CLOCK_COMMAND: &str =
+    "on a running cluster, this is no fault; run `keyrum clock advance`, or use `keyrum lab sim`";
 
 macro_rules! descriptors {
     ($($kind:ident $(($store:ident))? { $($columns:tt)* })*) => {
@@ -67,272 +82,344 @@ macro_rules! descriptors {
 descriptors! {
     Crash {
         name: "crash", settings: &[For, Node, Unsynced],
+        example: Command("kill us-east-1/follower"),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: ALREADY_STOPPED,
     }
     Blackout {
         name: "blackout", settings: &[For, Unsynced],
+        example: Lab("blackout us-east-1", ONE_NODE),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: ALREADY_STOPPED,
     }
     Pause {
         name: "pause", settings: &[For, Node],
+        example: Command("pause us-east-1/follower"),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlyProcesses(CANNOT_PAUSE), why_no_effect: ALREADY_STOPPED,
     }
     LostWrites {
         name: "lost-writes", settings: &[For, Node, AfterSyncs],
+        example: Lab("lost-writes us-east-1/follower", NO_POWER),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED,
     }
     TornWrites {
         name: "torn-writes", settings: &[For, Node, AfterSyncs],
+        example: Lab("torn-writes us-east-1/follower", NO_POWER),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED,
     }
     SyncFails {
         name: "sync-fails", settings: &[For, Node, AfterSyncs],
+        example: Command("sync-fails us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_WRITE,
     }
     DiskFull {
         name: "disk-full", settings: &[For, Node],
+        example: Command("disk-full us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_WRITE,
     }
     SlowDisk {
         name: "slow-disk", settings: &[For, Node, Latency],
+        example: Command("slow-disk 50ms us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_WRITE,
     }
     BitFlip {
         name: "bit-flip", settings: &[For, Node],
+        example: Command("flip us-east-1/follower"),
         component: Disk, nodes_min: 3, adds_node: true, random: Always,
         modes: Both, why_no_effect: DAMAGE_UNREAD,
     }
     Tear {
         name: "tear", settings: &[For, Node],
+        example: Command("tear us-east-1/follower"),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlyProcesses(CANNOT_TEAR), why_no_effect: NOT_DAMAGED,
     }
     OldDisk {
         name: "old-disk", settings: &[For, Node],
+        example: Lab("old-disk us-east-1/follower", REAL_DIRECTORY),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED,
     }
     LostDisk {
         name: "lost-disk", settings: &[For, Node],
+        example: Lab("lost-disk us-east-1/follower", REAL_DIRECTORY),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED,
     }
     Isolate {
         name: "isolate", settings: &[For, Node, Clients],
+        example: Command("cut us-east-1/follower"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     OneWay {
         name: "one-way", settings: &[For, Node, Clients, Direction],
+        example: Command("cut us-east-1/follower --direction in"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Halves {
         name: "halves", settings: &[For],
+        example: Command("cut us-east-1 --shape halves"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Minority {
         name: "minority", settings: &[For, Node, Clients],
+        example: Command("cut us-east-1 --shape minority"),
         component: Consensus, nodes_min: 3, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Bridge {
         name: "bridge", settings: &[For, Node],
+        example: Command("cut us-east-1 --shape bridge"),
         component: Consensus, nodes_min: 3, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Ring {
         name: "ring", settings: &[For],
+        example: Command("cut us-east-1 --shape ring"),
         component: Consensus, nodes_min: 4, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     CutPair {
         name: "cut-pair", settings: &[For, Node, To, Direction],
+        example: Command("cut us-east-1/leader us-east-1/follower"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     CutClient {
         name: "cut-client", settings: &[For, Node, Client],
+        example: Command("cut us-east-1/leader --clients"),
         component: Api, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_CLIENT,
     }
     Stall {
         name: "stall", settings: &[For, Node],
+        example: Lab("stall us-east-1/follower", TWO_CUTS),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Slow {
         name: "slow", settings: &[For, Node, To, Latency],
+        example: Command("delay 50ms us-east-1/follower --jitter 10ms"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Lose {
         name: "lose", settings: &[For, Node, To, Percent, BetweenRegions],
+        example: Command("lose 50% us-east-1/follower"),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Repeat {
         name: "repeat", settings: &[For, Node, Percent, BetweenRegions],
+        example: Lab("repeat us-east-1/follower --percent 50", TCP_ORDERS),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE,
     }
     Reorder {
         name: "reorder", settings: &[For, Node, Percent, BetweenRegions],
+        example: Lab("reorder us-east-1/follower --percent 50", TCP_ORDERS),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE,
     }
     Bandwidth {
         name: "bandwidth", settings: &[For, Node, To, Rate, BetweenRegions],
+        example: Command("bandwidth 64kbit us-east-1/follower"),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Sever {
         name: "sever", settings: &[For, To, Direction],
+        example: Command("cut us-east-1 eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     CutCourier {
         name: "cut-courier", settings: &[For, Node, To, Direction],
+        example: Command("cut us-east-1/leader eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Delay {
         name: "delay", settings: &[For],
+        example: Command("cut eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     Distant {
         name: "distant", settings: &[For, To, Latency],
+        example: Command("delay 50ms us-east-1 eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE,
     }
     ClockOff {
         name: "clock-off", settings: &[For, Node, By],
+        example: Lab("clock-off us-east-1/leader --by 20s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
     }
     ClockJump {
         name: "clock-jump", settings: &[For, Node, By],
+        example: Lab("clock-jump us-east-1/leader --by 5s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
     }
     MemberAdded {
         name: "member-added", settings: &[],
+        example: Lab("member-added us-east-1", CLUSTER_COMMAND),
         component: Members, nodes_min: 1, adds_node: true, random: Always,
         modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE,
     }
     MemberRemoved {
         name: "member-removed", settings: &[Node],
+        example: Lab("member-removed us-east-1/follower", CLUSTER_COMMAND),
         component: Members, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE,
     }
     SnapshotNow {
         name: "snapshot-now", settings: &[Node],
+        example: Lab("snapshot-now us-east-1/leader", NO_SNAPSHOT_CONTROL),
         component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING,
     }
     PurgeNow {
         name: "purge-now", settings: &[Node],
+        example: Lab("purge-now us-east-1/leader", NO_SNAPSHOT_CONTROL),
         component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING,
     }
     TimePasses {
         name: "time-passes", settings: &[Days, By],
+        example: Lab("time-passes us-east-1 --by 8d", CLOCK_COMMAND),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_LEADER,
     }
     DomainKeyTurns {
         name: "domain-key-turns", settings: &[],
+        example: Lab("domain-key-turns us-east-1", MANUAL_ROTATION),
         component: DomainKey, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(MANUAL_ROTATION), why_no_effect: NO_LEADER,
     }
     Answer {
         name: "answer", settings: &[For, Answer, Operations, AfterChange, Percent, Times],
+        example: Command("answer ThrottlingException CreateKey"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
         modes: Both, why_no_effect: NO_REQUEST,
     }
     Outage {
         name: "outage", settings: &[For],
+        example: Command("outage us-east-1 --mode unavailable"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
         modes: Both, why_no_effect: NO_REQUEST,
     }
     ClockDrift {
         name: "clock-drift", settings: &[For, Node, By],
+        example: Lab("clock-drift us-east-1/leader --by 5s --for 2s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
     }
     ClockRate {
         name: "clock-rate", settings: &[For, Node, Speed],
+        example: Lab("clock-rate us-east-1/leader --speed 0.9", SYSTEM_CLOCK),
         component: Clock, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD,
     }
     HalfOpen {
         name: "half-open", settings: &[Node],
+        example: Lab("half-open us-east-1/follower", TCP_RETRANSMITS),
         component: Consensus, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(TCP_RETRANSMITS), why_no_effect: NO_MESSAGE,
     }
     SecondStart {
         name: "second-start", settings: &[Node],
+        example: Lab("second-start us-east-1/follower", ONE_PROCESS),
         component: Disk, nodes_min: 1, adds_node: false, random: Never,
         modes: OnlySimulation(ONE_PROCESS), why_no_effect: NOT_RUNNING,
     }
     Away {
         name: "away", settings: &[For, Days],
+        example: Lab("away eu-west-1 --days 8 --for 2s", COMBINED_FAULT),
         component: Courier, nodes_min: 1, adds_node: false, random: Never,
         modes: OnlySimulation(COMBINED_FAULT), why_no_effect: NO_MESSAGE,
     }
     CertificatesEnd {
         name: "certificates-end", settings: &[For],
+        example: Lab("certificates-end us-east-1", LONG_CERTIFICATES),
         component: Consensus, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(LONG_CERTIFICATES), why_no_effect: NO_MESSAGE,
     }
     Store(Slow) {
         name: "store-slow", settings: &[For, Latency],
+        example: Command("store-slow 100ms"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(Refuses) {
         name: "store-refuses", settings: &[For],
+        example: Command("store-refuses"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(Garbage) {
         name: "store-garbage", settings: &[For],
+        example: Command("store-garbage"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(WrongIntegrity) {
         name: "store-wrong-integrity", settings: &[For],
+        example: Command("store-wrong-integrity"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(Forgets) {
         name: "store-forgets", settings: &[For],
+        example: Command("store-forgets"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(Rotates) {
         name: "store-rotates", settings: &[For],
+        example: Command("store-rotates"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(LocksOut) {
         name: "store-locks-out", settings: &[For],
+        example: Command("store-locks-out"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
     }
     Store(Dies) {
         name: "store-dies", settings: &[For],
+        example: Command("store-dies"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST,
+    }
+    Lag {
+        name: "lag", settings: &[For],
+        example: Command("lag us-east-1"),
+        component: Api, nodes_min: 1, adds_node: false, random: Never,
+        modes: Both, why_no_effect: NO_LAGGING_READ,
+    }
+    Hold {
+        name: "hold", settings: &[For],
+        example: Command("hold"),
+        component: Api, nodes_min: 1, adds_node: false, random: Never,
+        modes: Both, why_no_effect: NOTHING_HELD,
+    }
+    ReadFails {
+        name: "read-fails", settings: &[For, Node],
+        example: Command("read-fails us-east-1/leader"),
+        component: Disk, nodes_min: 1, adds_node: false, random: Never,
+        modes: OnlyProcesses(CANNOT_FAIL_READS), why_no_effect: NO_READ,
     }
 }

@@ -43,6 +43,7 @@ impl ScriptClient<'_> {
             );
         }
         self.api.caller = call.caller.resolve(&run.principals.borrow());
+        self.api.has_default_reads = call.reads.is_none();
         // A script does not know about random faults, so the call is retried until they have passed. A `within` line
         // has its own retries.
         let retries_through_faults = run.has_random_faults && statement.within.is_none();

@@ -18,7 +18,8 @@ use crate::scenario::{FaultKind, FaultPlan, NodeChoice};
 use crate::script::expectation::Comparison;
 use crate::script::values::{Template, Variables};
 use crate::script::{
-    Action, CLIENTS_MAX, ControlRequest, NodeRef, Operand, RepeatLimit, Statement, Target,
+    Action, CLIENTS_MAX, ControlRequest, FaultWord, NodeRef, Operand, RepeatLimit, Statement,
+    Target,
 };
 use crate::seeded_rng::SeededRng;
 use crate::workload::api::RecordingClient;
@@ -206,7 +207,7 @@ impl<'s> ScriptClient<'s> {
                 material,
                 algorithm,
             } => json!(self.wrap(public_key, material, *algorithm)?),
-            Action::Fault(fault, targets) => self.inject_at(fault, targets).await?,
+            Action::Fault(fault, words) => self.inject_words(fault, words).await?,
             Action::AdvanceClock(faults) => {
                 self.advance_clocks(faults).await?;
                 Value::Null
@@ -302,17 +303,36 @@ impl<'s> ScriptClient<'s> {
         Ok(STANDARD.encode(wrapped.map_err(wrap_error)?))
     }
 
-    /// Injects the fault of a `fault` line at the line's targets, and returns its index in the run's plan.
-    async fn inject_at(&self, fault: &FaultPlan, targets: &[Target]) -> Result<Value, LineError> {
-        // The line's first target is the fault's node, and its second target is that node's peer.
-        let mut fault = fault.clone();
-        for (target, node) in targets.iter().zip([&mut fault.node, &mut fault.peer]) {
-            *node = match &target.node {
-                // If a fault waits for an event, its role is resolved to a node when that event occurs.
-                Some(NodeRef::Choice(role)) if fault.when.is_some() => Some(*role),
-                _ => self.resolve_node(target).await?.map(NodeChoice::Number),
-            };
+    /// Injects the fault of a `fault` line, and returns its index in the run's plan.
+    async fn inject_words(
+        &self,
+        validated: &FaultPlan,
+        line: &[FaultWord],
+    ) -> Result<Value, LineError> {
+        let mut words = Vec::new();
+        for word in line {
+            words.push(match word {
+                FaultWord::Text(text) => text.clone(),
+                FaultWord::Key(template) => {
+                    let member = template.member().map_or("", |member| member.name());
+                    // This keeps a secret out of the fault's description.
+                    self.run
+                        .format_value(member, &self.evaluate(template, FIRST_REGION)?)
+                }
+                FaultWord::Node(target) => {
+                    let node = match &target.node {
+                        // If a fault waits for an event, its role is resolved to a node when that event occurs.
+                        Some(NodeRef::Choice(role)) if validated.when.is_some() => *role,
+                        _ => {
+                            NodeChoice::Number(self.resolve_node(target).await?.unwrap_or_default())
+                        }
+                    };
+                    format!("{}/{node}", self.api.cluster().regions[target.region])
+                }
+            });
         }
+        let mut fault = FaultPlan::from_words(&words, validated.origin).map_err(not_injected)?;
+        fault.region.clone_from(&validated.region);
         self.inject(fault).await
     }
 
@@ -377,7 +397,7 @@ impl<'s> ScriptClient<'s> {
             .position(|name| Some(name) == fault.region.as_ref())
             .unwrap_or(0);
         let starts_immediately = fault.when.is_none();
-        let defaults_to_leader = fault.has_node() && fault.node.is_none();
+        let defaults_to_leader = fault.has_node() && fault.node_id().is_none();
         if starts_immediately && (!fault.kind.has_duration() || defaults_to_leader) {
             // Wait until the Region has a leader.
             self.resolve_node(&Target {
@@ -393,9 +413,7 @@ impl<'s> ScriptClient<'s> {
             .run
             .request_control(ControlRequest::Inject(Box::new(fault)))
             .await;
-        injected.map_err(|reason| {
-            LineError::Untested(format!("the fault could not be injected: {reason}"))
-        })
+        injected.map_err(not_injected)
     }
 
     /// Returns the node that a target refers to, or `None` if the target is a whole Region. If the target names a role,
@@ -491,4 +509,8 @@ impl<'s> ScriptClient<'s> {
         let shown = self.run.format_value(field_name, &value);
         Ok((value, shown))
     }
+}
+
+fn not_injected(reason: String) -> LineError {
+    LineError::Untested(format!("the fault could not be injected: {reason}"))
 }

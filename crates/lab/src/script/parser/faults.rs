@@ -1,39 +1,70 @@
-//! Parses a script's `fault KIND [TARGET [TARGET]] [name=value ...]` line. A target is a Region or one of its nodes,
-//! such as `us-east-1/leader`.
-//!
-//! The line is converted to the settings of a scenario file's `[[fault]]` table, so that both forms are validated by
-//! the same code.
+//! Parses a script's `fault` line. Its nodes and its `--key` may be variables, so the line is validated with
+//! placeholders for them, and parsed again with their values when it is executed.
 
-use serde_json::{Value, json};
+use keyrum_control::faults::grammar;
+use keyrum_types::Region;
 
-use super::{Parser, parse_script_duration, parse_setting};
-use crate::scenario::FaultKind;
+use super::{Parser, parse_script_duration};
+use crate::formatting::compact_duration;
 use crate::script::lexer::unquote;
-use crate::script::{Action, Target};
+use crate::script::values::{Member, Template};
+use crate::script::{Action, FaultWord};
+
+const PLACEHOLDER_KEY: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";
 
 impl Parser<'_> {
-    /// Parses and validates a `fault` line. `words` are the words after the fault's kind: up to two targets, and then
-    /// the settings.
-    pub(super) fn parse_fault(&mut self, kind: &str, words: &[&str]) -> Result<Action, String> {
-        let target_count = words
-            .iter()
-            .take_while(|word| !word.contains('=') && !word.starts_with("--"))
-            .count();
-        let targets: Vec<Target> = words[..target_count]
-            .iter()
-            .map(|word| self.parse_target(word))
-            .collect::<Result<_, _>>()?;
-        let settings = self.fault_settings(kind, &targets, &words[target_count..])?;
-        let fault = self.scenario.script_fault(settings, self.execution_mode)?;
-        let names_node = targets.first().is_some_and(|target| target.node.is_some());
-        // A fault that starts immediately, instead of `when` an event occurs, must name its node. These two partitions
-        // are exempt, and default to the leader.
-        let has_default_node = matches!(fault.kind, FaultKind::Minority | FaultKind::Bridge);
-        if fault.has_node() && fault.when.is_none() && !names_node && !has_default_node {
-            return Err(format!(
-                "this fault needs a node, such as {}/leader",
-                fault.region()
-            ));
+    /// Parses and validates the words after `fault`.
+    pub(super) fn parse_fault(&mut self, line: &[&str]) -> Result<Action, String> {
+        let (mut words, mut example, mut nodes) = (Vec::new(), Vec::<String>::new(), Vec::new());
+        let written = unquoted_words(line)?;
+        for text in written.iter().cloned() {
+            let is_node = text.starts_with('$')
+                || text
+                    .split_once('/')
+                    .is_some_and(|(region, _)| region.parse::<Region>().is_ok());
+            if example.last().is_some_and(|last| last == "--key") && text.contains('$') {
+                let member = Member {
+                    path: vec!["KeyId".into()],
+                    shape: None,
+                };
+                words.push(FaultWord::Key(Template::parse(
+                    &text,
+                    &member,
+                    &self.scope,
+                )?));
+                example.push(PLACEHOLDER_KEY.to_owned());
+            } else if is_node {
+                let node = self.parse_target(&text)?;
+                if nodes.contains(&node) {
+                    return Err("its two targets are the same".to_owned());
+                }
+                let role = if nodes.is_empty() {
+                    "leader"
+                } else {
+                    "follower"
+                };
+                example.push(format!("{}/{role}", self.regions[node.region]));
+                nodes.push(node.clone());
+                words.push(FaultWord::Node(node));
+            } else {
+                example.push(text.clone());
+                words.push(FaultWord::Text(text));
+            }
+        }
+        let fault = self
+            .scenario
+            .script_fault(&example, self.execution_mode)
+            .map_err(|error| {
+                // An error must quote the script's word, not its placeholder.
+                example
+                    .iter()
+                    .zip(&written)
+                    .fold(error, |error, (placeholder, word)| {
+                        error.replace(&format!("'{placeholder}'"), &format!("'{word}'"))
+                    })
+            })?;
+        if let (None, Some(lasts)) = (&fault.spec, fault.lasts) {
+            parse_script_duration(&compact_duration(lasts))?;
         }
         self.fault_kinds.insert(fault.kind);
         // Each execution of this line adds a node, whose ID later lines may use. The number of executions is the
@@ -45,78 +76,29 @@ impl Parser<'_> {
                 .map(|block| block.count.unwrap_or(u64::MAX));
             let executions = block_counts.fold(1, u64::saturating_mul);
             // Without a target, the fault applies to the first Region.
-            let region = targets.first().map_or(0, |target| target.region);
+            let region = fault
+                .region
+                .as_ref()
+                .map_or(Ok(0), |name| self.region_index(name))?;
             let highest_node_id = &mut self.highest_node_ids[region];
             *highest_node_id = highest_node_id.saturating_add(executions);
         }
-        Ok(Action::Fault(Box::new(fault), targets))
+        Ok(Action::Fault(Box::new(fault), words))
     }
+}
 
-    /// Converts a line's kind, targets and `name=value` words to the settings of a `[[fault]]` table.
-    fn fault_settings(
-        &self,
-        kind: &str,
-        targets: &[Target],
-        words: &[&str],
-    ) -> Result<Value, String> {
-        // A table requires a start time. Its value is unused, because a script's fault starts when its line is
-        // executed.
-        let mut settings = json!({ "kind": kind, "at": "0s" });
-        // A target such as `$old` has no node ID until the line is executed. For validation, `leader` stands in for the
-        // first node and `follower` for the second, because they are two different nodes. The interpreter replaces both
-        // placeholders with the real targets.
-        let target_setting = |target: &Target, placeholder: &str| {
-            let region = &self.regions[target.region];
-            match &target.node {
-                Some(_) => json!(format!("{region}/{placeholder}")),
-                None => json!(region),
-            }
-        };
-        match targets {
-            [first, ..] if first.node.is_none() => {
-                settings["region"] = json!(self.regions[first.region])
-            }
-            [first, ..] => settings["node"] = target_setting(first, "leader"),
-            [] => {}
-        }
-        match targets {
-            [one, other] if one == other => return Err("its two targets are the same".to_owned()),
-            [_, other] => settings["to"] = target_setting(other, "follower"),
-            [_, _, _, ..] => return Err("a fault has at most two targets".to_owned()),
-            _ => {}
-        }
-        // Copy the line's settings. A value is parsed as JSON if possible, so that numbers and booleans get their
-        // types.
-        for word in words {
-            let (name, value) = parse_setting(word)?;
-            let text = unquote(value)?;
-            settings[name.replace('-', "_")] = match name {
-                "node" | "region" | "to" => {
-                    return Err(format!(
-                        "name the targets before the settings, as in `fault {kind} {}/leader`",
-                        self.regions[0]
-                    ));
-                }
-                "kind" | "at" => {
-                    return Err(format!(
-                        "a script's fault begins at its line, and has no `{name}` setting"
-                    ));
-                }
-                "operations" => text.split(',').collect(),
-                "for" => {
-                    parse_script_duration(&text)?;
-                    json!(text)
-                }
-                _ => serde_json::from_str::<Value>(value).unwrap_or(json!(text)),
-            };
-        }
-        // As on the command line, killing a Region means killing all of its nodes, which is the kind `blackout`.
-        if matches!(kind, "kill" | "crash")
-            && matches!(targets, [Target { node: None, .. }])
-            && settings["when"].is_null()
+/// Removes the quotes from words and from their values. The first word may hold a whole fault from `[values]`.
+fn unquoted_words(line: &[&str]) -> Result<Vec<String>, String> {
+    let mut words = grammar::split(&unquote(line[0])?)?;
+    for word in &line[1..] {
+        match word
+            .split_once('=')
+            .filter(|_| !word.starts_with(['"', '\'']))
         {
-            settings["kind"] = json!(FaultKind::Blackout.name());
+            Some(("--key", value)) => words.extend(["--key".to_owned(), unquote(value)?]),
+            Some((name, value)) => words.push(format!("{name}={}", unquote(value)?)),
+            None => words.push(unquote(word)?),
         }
-        Ok(settings)
     }
+    Ok(words)
 }

@@ -4,42 +4,44 @@ use clap::Args;
 use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_types::Region;
 
-use super::fault::{CommonFaultArgs, parse_share};
-use super::headings::FILTERS;
+use super::{CommonFaultArgs, parse_share};
+
+/// The heading of the filters in `--help`.
+const FILTERS: &str = "Filters";
 
 #[derive(Debug, Args)]
-pub(crate) struct ApiFaultArgs {
+pub(super) struct ApiFaultArgs {
     /// Response to inject: the name of an API error such as ThrottlingException, `silence` for no response, `reset`
     /// for a connection reset, `truncate` for half of the response, or `slow=DURATION` to delay the normal response
     #[arg(value_name = "ERROR|silence|reset|truncate|slow=DURATION")]
-    pub(crate) effect: ApiFaultEffect,
+    pub(super) effect: ApiFaultEffect,
     /// Operations to affect, such as Decrypt or AssumeRole, or 'kms:*', 'sts:*' or 'iam:*' [default: all KMS operations
     /// that can return this response]
     #[arg(value_name = "OPERATION")]
-    pub(crate) operations: Vec<String>,
+    pub(super) operations: Vec<String>,
     /// Fraction of the matching requests to affect, such as 10% or 0.1
     #[arg(long, value_parser = parse_share, default_value = "100%", value_name = "SHARE", help_heading = FILTERS)]
-    pub(crate) share: f64,
+    pub(super) share: f64,
     /// Affect only the next N matching requests
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N", help_heading = FILTERS)]
-    pub(crate) times: Option<u64>,
+    pub(super) times: Option<u64>,
     /// Affect only requests for this key, given by ID, ARN or alias
     #[arg(long, help_heading = FILTERS)]
-    pub(crate) key: Option<String>,
+    pub(super) key: Option<String>,
     /// Affect only requests from this caller: app, role/app, 111122223333:role/app, an ARN, an account ID, a service or
     /// an access key ID
     #[arg(long, help_heading = FILTERS)]
-    pub(crate) caller: Option<String>,
+    pub(super) caller: Option<String>,
     /// Affect only requests to this Region
     #[arg(long, help_heading = FILTERS)]
-    pub(crate) region: Option<Region>,
+    pub(super) region: Option<Region>,
     /// Execute the request before injecting the response, so that a write takes effect although the caller receives an
     /// error or no response
     #[arg(long)]
-    pub(crate) after_change: bool,
+    pub(super) after_change: bool,
     /// Seed that determines which requests --share selects [default: a random seed]
     #[arg(long, value_name = "N", help_heading = FILTERS)]
-    pub(crate) seed: Option<u64>,
+    pub(super) seed: Option<u64>,
     #[command(flatten)]
-    pub(crate) common: CommonFaultArgs,
+    pub(super) common: CommonFaultArgs,
 }

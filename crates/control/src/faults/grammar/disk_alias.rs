@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use keyrum_control::discovery::leader::OrLeader;
-use keyrum_control::faults::FaultSpec;
 use keyrum_peers::NodeName;
 
-use super::fault::{CommonFaultArgs, parse_delay, to_millis};
-use crate::Failure;
+use super::{CommonFaultArgs, parse_delay, to_millis};
+use crate::discovery::leader::OrLeader;
+use crate::faults::FaultSpec;
 
 /// The kind of disk fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DiskFaultKind {
+pub(super) enum DiskFaultKind {
     Sync,
     Full,
     Slow(Duration),
@@ -20,30 +19,30 @@ pub(crate) enum DiskFaultKind {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DiskFaultAlias {
+pub(super) struct DiskFaultAlias {
     /// Node, such as us-east-1/2, or us-east-1/leader for the Region's current leader
     #[arg(value_name = "REGION/ID")]
-    pub(crate) node: OrLeader<NodeName>,
+    pub(super) node: OrLeader<NodeName>,
     /// Disk fault to inject: `sync` makes every fsync fail, `full` simulates a full disk, `slow=DURATION` delays every
     /// fsync, and `read` makes every read fail
     #[arg(value_parser = parse_disk_fault, value_name = "sync|full|slow=DURATION|read",
           required_unless_present_any = ["flip", "tear"], conflicts_with_all = ["flip", "tear"])]
-    pub(crate) kind: Option<DiskFaultKind>,
+    pub(super) kind: Option<DiskFaultKind>,
     /// Let N operations of the affected kind succeed before the fault takes effect
     #[arg(long, default_value_t = 0, value_name = "N", requires = "kind")]
-    pub(crate) after: u64,
+    pub(super) after: u64,
     /// Flip one bit in a file of a killed node. FILE is journal (the default), mark, rows, snapshot, history, or a path
     /// within the node's store directory. `keyrum fault heal` does not repair the file
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = "journal", conflicts_with_all = ["tear", "duration"])]
-    pub(crate) flip: Option<String>,
+    pub(super) flip: Option<String>,
     /// Remove the last bytes written to a file of a killed node, to simulate a torn write. FILE is the same as for
     /// --flip
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = "journal", conflicts_with = "duration")]
-    pub(crate) tear: Option<String>,
+    pub(super) tear: Option<String>,
     #[command(flatten)]
-    pub(crate) common: CommonFaultArgs,
+    pub(super) common: CommonFaultArgs,
 }
 
 fn parse_disk_fault(text: &str) -> Result<DiskFaultKind, String> {
@@ -57,7 +56,7 @@ fn parse_disk_fault(text: &str) -> Result<DiskFaultKind, String> {
 }
 
 /// Returns the fault that the alias stands for.
-pub(super) fn disk_fault(args: &DiskFaultAlias) -> Result<FaultSpec, Failure> {
+pub(super) fn disk_fault(args: &DiskFaultAlias) -> Result<FaultSpec, String> {
     let (node, after) = (args.node.clone(), args.after);
     Ok(match (args.kind, args.flip.clone(), args.tear.clone()) {
         (_, file @ Some(_), _) => FaultSpec::Flip { node, file },

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
-use keyrum_control::faults::{FaultSpec, MockStore};
 use keyrum_xks::{InjectedError, KeyStoreFault};
 
-use super::fault::{CommonFaultArgs, parse_delay, to_millis};
+use super::{CommonFaultArgs, parse_delay, to_millis};
+use crate::faults::{FaultSpec, MockStore};
 
 /// The faults of the mock XKS proxy and the mock HSM that back custom key stores.
 #[derive(Debug, Subcommand)]
@@ -16,7 +16,7 @@ use super::fault::{CommonFaultArgs, parse_delay, to_millis};
     clippy::enum_variant_names,
     reason = "the variants name the subcommands"
 )]
-pub(crate) enum MockStoreFault {
+pub(super) enum MockStoreFault {
     /// Delay the responses of the mock key stores. Keyrum waits 250 ms for an XKS proxy and 2 s for an HSM
     #[command(after_help = "Examples:
   # Delay the mock XKS proxy beyond Keyrum's timeout for 30 seconds
@@ -89,12 +89,12 @@ impl MockStoreFault {
 
 /// Which mock key stores get a fault, and for how long.
 #[derive(Debug, Args)]
-pub(crate) struct StoreSelector {
+pub(super) struct StoreSelector {
     /// Inject the fault into only one of the two mock key stores
     #[arg(long, value_enum)]
-    pub(crate) only: Option<MockStoreKind>,
+    pub(super) only: Option<MockStoreKind>,
     #[command(flatten)]
-    pub(crate) common: CommonFaultArgs,
+    pub(super) common: CommonFaultArgs,
 }
 
 impl StoreSelector {
@@ -110,7 +110,7 @@ impl StoreSelector {
 
 /// The arguments of `keyrum fault store`, an alias for the `store-*` subcommands.
 #[derive(Debug, Args)]
-pub(crate) struct StoreFaultAlias {
+pub(super) struct StoreFaultAlias {
     /// Fault to inject into the mock key stores
     ///
     /// `slow=DURATION` delays responses. Keyrum waits 250 ms for an XKS proxy and 2 s for an HSM.
@@ -131,14 +131,14 @@ pub(crate) struct StoreFaultAlias {
     /// `dies` makes the key store crash in the middle of every request.
     #[arg(value_parser = parse_store_fault,
           value_name = "slow=DURATION|refuses|garbage|wrong-integrity|forgets|rotates|locks-out|dies")]
-    pub(crate) fault: KeyStoreFault,
+    pub(super) fault: KeyStoreFault,
     #[command(flatten)]
-    pub(crate) stores: StoreSelector,
+    pub(super) stores: StoreSelector,
 }
 
 /// One of the two mock key stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum MockStoreKind {
+pub(super) enum MockStoreKind {
     /// The mock external key store (XKS) proxy
     Proxy,
     /// The mock hardware security module (HSM)

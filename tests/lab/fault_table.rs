@@ -1,0 +1,249 @@
+//! Runs each cell of the reference's table of faults by mode. A mode must either inject the fault with an effect, or
+//! reject it and name a mode that can.
+
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use keyrum_lab::experiment::Experiment;
+use keyrum_lab::scenario::fault_table::{Row, rows};
+use keyrum_lab::scenario::{Component, ExecutionMode, FaultKind, StoreFault};
+use keyrum_tests::http::RawRequest;
+use keyrum_tests::{Cluster, ClusterSpec, combined_output, keyrum, powerloss_library, wait};
+use serde_json::{Value, json};
+
+/// Returns the first section of `fault_probes.txt` whose heading has one of these names.
+fn section(names: &[&str]) -> String {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("lab/fault_probes.txt");
+    let text = std::fs::read_to_string(file).unwrap();
+    let mut sections = text
+        .split("\n[")
+        .filter_map(|section| section.split_once("]\n"));
+    let found = sections.find(|(heading, _)| heading.split(", ").any(|name| names.contains(&name)));
+    let anchor = json!(include_str!(
+        "../../crates/lab/src/workload/kinds/anchor.pem"
+    ));
+    found.unwrap().1.replace("ANCHOR", &anchor.to_string())
+}
+
+/// Returns a scenario that injects these faults one after another.
+fn scenario(rows: &[&Row]) -> String {
+    let (mut script, mut tables) = (section(&["setup"]), section(&["tables"]));
+    for row in rows {
+        let probe = section(&[row.words, row.kind.name(), "others"]);
+        if !probe.contains("FAULT") {
+            tables += &format!(
+                "[[fault]]\ninject = '{}'\nat = '2s'\nfor = '3s'\n",
+                row.words
+            );
+        }
+        script += &section(&["each"])
+            .replace("PROBE", &probe)
+            .replace("FAULT", &format!("fault {}", row.words));
+    }
+    format!("title = 't'\nscript = '''\n{script}'''\n{tables}")
+}
+
+#[track_caller]
+fn assert_rejected(output: &Output, reason: &str) {
+    assert!(
+        !output.status.success() && combined_output(output).contains(reason),
+        "{output:?}"
+    );
+    assert!(reason.contains("`keyrum lab "), "{reason}");
+}
+
+/// Runs one column of the table. The scenario's file follows `arguments`.
+fn run_lab_column(mode: ExecutionMode, arguments: &[&str]) {
+    let directory = tempfile::tempdir().unwrap();
+    let run = |rows: &[&Row]| {
+        std::fs::write(directory.path().join("s.toml"), scenario(rows)).unwrap();
+        let mut command = Command::new(keyrum());
+        command.current_dir(&directory).arg("lab").args(arguments);
+        command
+            .args(["s.toml", "--seed", "1", "--history", "h.json"])
+            .output()
+            .unwrap()
+    };
+    let (all, mut runs) = (rows(), vec![Vec::new()]);
+    for row in &all {
+        let is_lasting = matches!(
+            row.kind,
+            FaultKind::BitFlip
+                | FaultKind::OldDisk
+                | FaultKind::LostDisk
+                | FaultKind::CertificatesEnd
+        );
+        match row.lab_error(mode) {
+            Some(reason) => assert_rejected(&run(&[row]), &reason),
+            None if is_lasting && mode == ExecutionMode::Simulation => runs.push(vec![row]),
+            None => runs[0].push(row),
+        }
+    }
+    for rows in runs {
+        let output = run(&rows);
+        assert!(output.status.success(), "{}", combined_output(&output));
+        let history = std::fs::read(directory.path().join("h.json")).unwrap();
+        let experiment: Experiment = serde_json::from_slice(&history).unwrap();
+        let mut faults = experiment.faults.iter();
+        for row in rows {
+            assert!(
+                faults.any(|fault| fault.kind == row.kind.name() && fault.effects != Some(0)),
+                "{}",
+                row.words
+            );
+        }
+    }
+}
+
+/// Catches words that a simulation accepts but ignores, or rejects without naming another mode.
+#[test]
+fn the_column_of_lab_sim_is_true() {
+    run_lab_column(ExecutionMode::Simulation, &["sim", "--scenario"]);
+}
+
+/// Catches words that `keyrum lab run` accepts but ignores, or rejects without naming another mode.
+#[test]
+fn extended_the_column_of_lab_run_is_true() {
+    let power_loss = cfg!(all(target_os = "linux", target_env = "gnu"));
+    let mut arguments = vec!["run"];
+    if power_loss {
+        arguments.extend(["--power-loss", powerloss_library().to_str().unwrap()]);
+    }
+    run_lab_column(ExecutionMode::Processes { power_loss }, &arguments);
+}
+
+/// Returns the response of us-east-1, or null if there is none in time.
+async fn call(cluster: &Cluster, operation: &str, input: Value, limit: Duration) -> Value {
+    let request = RawRequest::kms(operation, input.to_string())
+        .with_dummy_signature("000000000000", "us-east-1");
+    match tokio::time::timeout(limit, request.send(cluster.endpoint())).await {
+        Ok(Ok(response)) => serde_json::from_str(&response.text()).unwrap_or_default(),
+        _ => Value::Null,
+    }
+}
+
+/// Creates both kinds of custom key store. Returns a key of the external one, and the ID of the other.
+async fn create_key_stores(cluster: &Cluster) -> (Value, Value) {
+    let call = async |operation, input| call(cluster, operation, input, wait::LONG).await;
+    let [proxy, hsm] =
+        ["proxy", "hsm"].map(|name| serde_json::from_str(&section(&[name])).unwrap());
+    let mut input = call("CreateCustomKeyStore", proxy).await;
+    call("ConnectCustomKeyStore", input.clone()).await;
+    cluster.run_keyrum("test", &["settle"]).await;
+    (input["Origin"], input["XksKeyId"]) = (json!("EXTERNAL_KEY_STORE"), json!("foo"));
+    let key = call("CreateKey", input).await["KeyMetadata"]["KeyId"].take();
+    (key, call("CreateCustomKeyStore", hsm).await)
+}
+
+/// Makes requests that a fault of this kind can affect.
+async fn send_traffic(cluster: &Cluster, kind: FaultKind, (key, hsm): &(Value, Value)) {
+    let call =
+        async |operation, input| call(cluster, operation, input, Duration::from_millis(300)).await;
+    match kind {
+        FaultKind::Store(StoreFault::LocksOut) => call("ConnectCustomKeyStore", hsm.clone()).await,
+        FaultKind::Store(_) => call("Encrypt", json!({ "KeyId": key, "Plaintext": "aGk=" })).await,
+        FaultKind::Lag => call("ListKeys", json!({})).await,
+        FaultKind::ReadFails => return drop(cluster.run_keyrum("log", &[]).await),
+        _ => {
+            let key = call("CreateKey", json!({ "MultiRegion": true })).await;
+            call(
+                "ReplicateKey",
+                json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" }),
+            )
+            .await
+        }
+    };
+}
+
+/// Injects a fault as the client packages do, and returns the result.
+async fn inject(cluster: &Cluster, words: &str) -> Value {
+    let output = cluster.run_keyrum("fault", &[words, "--json"]).await;
+    assert!(output.status.success(), "{words}: {output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+async fn fault_report(cluster: &Cluster) -> Value {
+    RawRequest::keyrum_route("GET", "faults")
+        .send(cluster.endpoint())
+        .await
+        .unwrap()
+        .json()
+}
+
+fn has_stopped_node(report: &Value) -> bool {
+    report["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|node| node["running"] == false)
+}
+
+/// Corrupts a follower, checks that it no longer runs, and replaces it with the node `new_id`.
+async fn observe_corruption(cluster: &Cluster, words: &str, new_id: usize) {
+    // The journal must end with an entry that the node has acknowledged.
+    call(cluster, "CreateKey", json!({}), wait::LONG).await;
+    cluster.run_keyrum("test", &["settle"]).await;
+    let killed = inject(cluster, "kill us-east-1/follower").await;
+    let node = killed["node"].as_str().unwrap();
+    assert_ne!(node, cluster.leader().await);
+    inject(cluster, words).await;
+    cluster.try_command(&["restart", node]).await;
+    wait::until_true(words, wait::LONG, async || {
+        has_stopped_node(&fault_report(cluster).await)
+    })
+    .await;
+    cluster.command(&["remove", node]).await;
+    cluster
+        .command(&["add", &format!("us-east-1/{new_id}")])
+        .await;
+}
+
+/// Catches words that `keyrum fault` accepts but ignores, or rejects without naming another mode.
+#[tokio::test]
+async fn extended_the_column_of_a_running_cluster_is_true() {
+    let spec = ClusterSpec {
+        regions: vec![("us-east-1", 4), ("eu-west-1", 1)],
+        snapshot_entries: 20,
+        ..ClusterSpec::one_region(4)
+    };
+    let cluster = Cluster::up(&spec).await;
+    let stores = create_key_stores(&cluster).await;
+    for (nth, row) in rows().iter().enumerate() {
+        if let Some(reason) = &row.cluster_error {
+            assert_rejected(&cluster.run_keyrum("fault", &[row.words]).await, reason);
+            continue;
+        }
+        wait::until_true("a settled cluster", wait::LONG, async || {
+            cluster
+                .run_keyrum("test", &["settle"])
+                .await
+                .status
+                .success()
+        })
+        .await;
+        if matches!(row.kind, FaultKind::BitFlip | FaultKind::Tear) {
+            observe_corruption(&cluster, row.words, 5 + nth).await;
+            continue;
+        }
+        inject(&cluster, row.words).await;
+        let may_stop_node = matches!(row.kind.component(), Component::Process | Component::Disk);
+        wait::until_true(row.words, wait::LONG, async || {
+            send_traffic(&cluster, row.kind, &stores).await;
+            let report = fault_report(&cluster).await;
+            report["faults"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|fault| fault["effect_count"].as_u64() > Some(0))
+                || may_stop_node && has_stopped_node(&report)
+        })
+        .await;
+        // A node that is just stopping because of its disk can fail the first attempt.
+        wait::until_true("a healed cluster", wait::LONG, async || {
+            let healed = cluster.run_keyrum("fault", &["heal"]).await;
+            combined_output(&healed).contains("no faults to clear")
+        })
+        .await;
+    }
+}
