@@ -130,6 +130,24 @@ export class Cluster {
      */
     resume(node: string): Promise<void>;
     /**
+     * Injects any fault, given the words after `keyrum fault`, such as `delay 50ms us-east-1/follower`. The scope's end
+     * clears the fault, or brings back a killed or paused node.
+     * @template T
+     * @overload
+     * @param {string} words
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    fault<T>(words: string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Injects any fault, given the words after `keyrum fault`, such as `delay 50ms us-east-1/follower`. The scope's end
+     * clears the fault, or brings back a killed or paused node.
+     * @overload
+     * @param {string} words
+     * @returns {Promise<FaultScope>}
+     */
+    fault(words: string): Promise<FaultScope>;
+    /**
      * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
      * @template T
      * @overload

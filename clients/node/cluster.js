@@ -376,6 +376,40 @@ class Cluster {
   }
 
   /**
+   * Injects any fault, given the words after `keyrum fault`, such as `delay 50ms us-east-1/follower`. The scope's end
+   * clears the fault, or brings back a killed or paused node.
+   * @template T
+   * @overload
+   * @param {string} words
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Injects any fault, given the words after `keyrum fault`, such as `delay 50ms us-east-1/follower`. The scope's end
+   * clears the fault, or brings back a killed or paused node.
+   * @overload
+   * @param {string} words
+   * @returns {Promise<FaultScope>}
+   */
+  /**
+   * @param {string} words
+   * @param {(scope: FaultScope) => unknown} [callback]
+   */
+  async fault(words, callback) {
+    const injected = JSON.parse(await this.#controlCommand('fault', words, '--json'));
+    const own = (await this.faults()).find(({ number }) => number === injected.number);
+    if (own) return runScope(this.#reusableScope(injected, own.fault, false), callback);
+    const server = this.#server;
+    const scope = createScope(async () => {
+      if (this.#server !== server || !this.isRunning) return;
+      for (const { node, running, process: state } of (await this.#request('GET', 'faults')).nodes) {
+        if (node === injected.node && !running) await (state === 'paused' ? this.resume(node) : this.restart(node));
+      }
+    });
+    return runScope(Object.assign(scope, { number: injected.number ?? 0 }), callback);
+  }
+
+  /**
    * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
    * @template T
    * @overload
@@ -599,13 +633,23 @@ class Cluster {
    */
   async #injectByCommand(kind, args, mustMatch, callback) {
     const injected = JSON.parse(await this.#controlCommand('fault', kind, '--json', ...args));
+    return runScope(this.#reusableScope(injected, kind, mustMatch), callback);
+  }
+
+  /**
+   * Returns the scope of a fault whose number may be reused.
+   * @param {{ number: number, warning?: string }} injected The response to the injection.
+   * @param {string} kind
+   * @param {boolean} mustMatch
+   */
+  #reusableScope(injected, kind, mustMatch) {
     const describe = async () => {
       // Once such a fault has ended, the cluster gives its number to the next fault.
       const own = (await this.faults()).find(({ number, fault }) => number === injected.number && fault === kind);
       if (mustMatch && own) await this.#warnings.end(own.number, 'check its filters');
       return own?.description;
     };
-    return runScope(this.#faultScope(injected, describe), callback);
+    return this.#faultScope(injected, describe);
   }
 
   /**

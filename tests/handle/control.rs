@@ -28,6 +28,20 @@ async fn key_count(kms: &Client) -> usize {
     kms.list_keys().send().await.unwrap().keys().len()
 }
 
+/// Catches words that are split wrongly, and a generic fault that outlives its guard.
+#[tokio::test]
+async fn fault_takes_the_words_of_the_command_line() {
+    let (cluster, kms, _) = start();
+    for words in ["answer reset 'kms:*'", "kill us-east-1/leader"] {
+        let guard = cluster.fault(words).unwrap();
+        assert!(kms.list_keys().send().await.is_err(), "{words}");
+        guard.clear().unwrap();
+        assert_eq!(key_count(&kms).await, 0);
+    }
+    let error = cluster.fault("kill us-east-1/follower").unwrap_err();
+    assert!(error.to_string().contains("too few nodes"), "{error}");
+}
+
 /// Catches a guard that leaves its fault active or clears another one, and a call filter that is not applied.
 #[tokio::test]
 async fn a_guard_clears_only_its_own_fault() {

@@ -35,6 +35,15 @@ async function createKey(MultiRegion = false) {
   return /** @type {string} */ (created.KeyMetadata?.KeyId);
 }
 
+test('fault takes the words of the command line, and lasts for its callback', async () => {
+  await cluster.fault("answer reset 'kms:*'", () => assert.rejects(listKeys(), { code: 'ECONNRESET' }));
+  for (const words of ['kill us-east-1/leader', 'pause us-east-1/1']) {
+    await cluster.fault(words, async () => assert.match(await cluster.command('fault', 'status'), /us-east-1\/1/));
+    await listKeys();
+  }
+  await assert.rejects(cluster.fault('clock-off us-east-1/1 --by 1s'), { message: /keyrum lab sim/ });
+});
+
 test('an outage affects one Region, and lasts for its callback', async () => {
   const result = await cluster.outage('us-east-1', async ({ number }) => {
     await assert.rejects(listKeys());

@@ -38,6 +38,20 @@ class InjectedFaults:
                 warnings.append(_unmatched(_parts(control, number), reason))
         return "\n".join(filter(None, warnings))
 
+    def scope_of_any(self, control: ControlApi, injected: Mapping[str, Any]) -> FaultScope:
+        """Return the scope of a fault of any kind, given the response to its injection."""
+        if injected.get("number") and (parts := _parts(control, injected["number"])):
+            return self.scope(control, injected, parts[0]["fault"])
+
+        def end(error: BaseException | None) -> None:
+            with contextlib.suppress(*([] if error is None else [KeyrumError])):
+                for node in control.request("GET", "faults")["nodes"]:
+                    if node["node"] == injected.get("node") and not node["running"]:
+                        action = "resume" if node["process"] == "paused" else "restart"
+                        control.request("POST", "nodes", {"do": action, "node": node["node"]})
+
+        return FaultScope(injected.get("number") or 0, end)
+
     def scope(
         self, control: ControlApi, injected: Mapping[str, Any], kind: str | None = None, *, must_match: bool = False
     ) -> FaultScope:

@@ -280,6 +280,15 @@ class Cluster:
         """Resume a paused node."""
         self._control.request("POST", "nodes", {"do": "resume", "node": node})
 
+    def fault(self, words: str) -> FaultScope:
+        """Inject any fault, given the words after `keyrum fault`, such as `delay 50ms us-east-1/follower`.
+
+        The scope's end clears the fault, or brings back a killed or paused node. Those two have the number 0, as have
+        `flip` and `tear`, which are permanent.
+        """
+        result = json.loads(self._control_command("fault", words, "--json"))
+        return self._faults.scope_of_any(self._control, result if isinstance(result, dict) else {})
+
     def cut(self, party: str, other: str | None = None) -> FaultScope:
         """Partition a node from all other nodes, a Region from all other Regions, or `party` from `other`."""
         return self._inject_by_command("cut", party, *([] if other is None else [other]))

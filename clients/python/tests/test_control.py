@@ -57,6 +57,18 @@ def test_answer_and_cut_last_for_their_blocks(keyrum_cluster: keyrum.Cluster) ->
     assert _kinds(keyrum_cluster) == set()
 
 
+def test_fault_takes_the_words_of_the_command_line(keyrum_cluster: keyrum.Cluster) -> None:
+    """Catches words that are split wrongly, and a generic fault that outlives its block."""
+    for words in ("answer ThrottlingException 'kms:*'", "outage us-east-1 --kms-only", "kill us-east-1/leader"):
+        with keyrum_cluster.fault(words), pytest.raises((ClientError, ReadTimeoutError)):
+            _client(keyrum_cluster, timeout=1).list_keys()
+        _client(keyrum_cluster).list_keys()
+    keyrum_cluster.fault("pause us-east-1/1").clear()
+    _client(keyrum_cluster).list_keys()
+    with pytest.raises(keyrum.KeyrumError, match="keyrum lab sim"):
+        keyrum_cluster.fault("clock-off us-east-1/1 --by 1s")
+
+
 def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches a block that clears an unrelated fault, because the cluster reuses the number of an ended `answer`."""
     with keyrum_cluster.answer("ThrottlingException"):

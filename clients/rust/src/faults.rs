@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::http::Request;
@@ -91,10 +92,9 @@ enum Target {
     /// A fault whose number is never reused, with its description.
     Reserved(String),
     /// A fault of this kind. With `must_match`, it causes a warning if it has had no effect when the guard ends.
-    Reusable {
-        kind: &'static str,
-        must_match: bool,
-    },
+    Reusable { kind: String, must_match: bool },
+    /// A killed or paused node.
+    Stopped(String),
 }
 
 /// Keeps one fault active. Dropping the guard clears that fault, and prints any error to standard error.
@@ -128,11 +128,16 @@ impl FaultGuard<'_> {
     fn end(&mut self) -> Result<(), Error> {
         let is_latest =
             self.cluster.latest_guards.counts().get(&self.number) == Some(&self.position);
-        let Some(target) = self.target.take().filter(|_| is_latest) else {
+        let Some(target) = self
+            .target
+            .take()
+            .filter(|target| is_latest || matches!(target, Target::Stopped(_)))
+        else {
             return Ok(());
         };
         let description = match target {
             Target::Reserved(description) => description,
+            Target::Stopped(node) => return self.cluster.bring_back(&node),
             Target::Reusable { kind, must_match } => {
                 let is_own =
                     |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
@@ -169,6 +174,49 @@ impl Drop for FaultGuard<'_> {
 }
 
 impl Cluster {
+    /// Injects any fault, given the words after `keyrum fault`, such as `delay 50ms us-east-1/follower`.
+    ///
+    /// Dropping the guard clears the fault, or brings back a killed or paused node. Those two have the number 0, as have
+    /// `flip` and `tear`, which are permanent.
+    pub fn fault(&self, words: &str) -> Result<FaultGuard<'_>, Error> {
+        let result: Value = self.run_fault_command(words, &[])?;
+        let text = |name: &str| result[name].as_str().map(str::to_owned);
+        let (number, warning) = (result["number"].as_u64().unwrap_or(0), text("warning"));
+        let own = self
+            .faults()?
+            .into_iter()
+            .find(|fault| fault.number == number);
+        Ok(match own {
+            Some(ActiveFault { kind, .. }) => self.guard(
+                Injected { number, warning },
+                Target::Reusable {
+                    kind,
+                    must_match: false,
+                },
+            ),
+            None => FaultGuard {
+                cluster: self,
+                number,
+                position: 0,
+                target: text("node").map(Target::Stopped),
+            },
+        })
+    }
+
+    /// Resumes or restarts a node, unless it runs.
+    fn bring_back(&self, node: &str) -> Result<(), Error> {
+        let status: FaultStatus = self.send(Request::new("GET", "faults"))?.json()?;
+        match status
+            .nodes
+            .iter()
+            .find(|other| other.node == node && !other.running)
+        {
+            Some(stopped) if stopped.process == "paused" => self.resume(node),
+            Some(_) => self.restart(node),
+            None => Ok(()),
+        }
+    }
+
     /// Makes a Region fail all requests, and partitions it from the other Regions, until the guard is dropped.
     pub fn outage(&self, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
         self.inject_outage(json!({}), region, mode)
@@ -249,13 +297,27 @@ impl Cluster {
         arguments: &[&str],
         must_match: bool,
     ) -> Result<FaultGuard<'_>, Error> {
-        let output = self.control_output(&[&["fault", kind, "--json"], arguments].concat())?;
-        let injected = serde_json::from_str(&output).map_err(|error| {
+        let injected = self.run_fault_command(kind, arguments)?;
+        Ok(self.guard(
+            injected,
+            Target::Reusable {
+                kind: kind.to_owned(),
+                must_match,
+            },
+        ))
+    }
+
+    fn run_fault_command<T: DeserializeOwned>(
+        &self,
+        words: &str,
+        arguments: &[&str],
+    ) -> Result<T, Error> {
+        let output = self.control_output(&[&["fault", words, "--json"], arguments].concat())?;
+        serde_json::from_str(&output).map_err(|error| {
             Error(format!(
-                "unexpected output of `keyrum fault {kind}`: {error}"
+                "unexpected output of `keyrum fault {words}`: {error}"
             ))
-        })?;
-        Ok(self.guard(injected, Target::Reusable { kind, must_match }))
+        })
     }
 
     fn guard(&self, Injected { number, warning }: Injected, target: Target) -> FaultGuard<'_> {
