@@ -776,6 +776,7 @@ class Cluster {
       encryptionContext,
       accessKey,
       undeclaredRole: undeclared_role ?? null,
+      decision: call.decision ? camelCase(call.decision) : null,
     }));
   }
 
@@ -902,6 +903,15 @@ class Cluster {
 function named(name, argument) {
   const entries = Object.entries(argument && typeof argument === 'object' ? argument : { [name]: argument });
   return Object.fromEntries(entries.flatMap(([member, value]) => (value == null ? [] : [[member, value]])));
+}
+
+/**
+ * Returns an object with its members' names in camel case.
+ * @param {object} object
+ */
+function camelCase(object) {
+  const rename = (/** @type {string} */ name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  return Object.fromEntries(Object.entries(object).map(([name, value]) => [rename(name), value]));
 }
 
 module.exports = { Cluster, fixtureParts };

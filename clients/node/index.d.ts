@@ -174,6 +174,62 @@ export type Call = {
      * call had the rights of the root user.
      */
     undeclaredRole: string | null;
+    /**
+     * Null if no node has authenticated the call and responded.
+     */
+    decision: Decision | null;
+};
+/**
+ * What the node used for a call.
+ */
+export type Decision = {
+    /**
+     * The caller's ARN, or a service principal.
+     */
+    principal: string;
+    /**
+     * The account in which key IDs and aliases were looked up.
+     */
+    account: string;
+    undeclaredRole: string | null;
+    viaService: string | null;
+    sourceArn: string | null;
+    /**
+     * The key behind the request's ID, alias or ciphertext.
+     */
+    keyArn: string | null;
+    /**
+     * The destination key of ReEncrypt.
+     */
+    destinationKeyArn: string | null;
+    readMode: string | null;
+    /**
+     * Whether the call saw the old state of a lag.
+     */
+    lag: boolean;
+    denial: Denial | null;
+    /**
+     * The record as lines of text.
+     */
+    summary: string[];
+};
+/**
+ * Why a call was denied. Only `reason` is set if the node evaluated no policy.
+ */
+export type Denial = {
+    action: string | null;
+    resource: string | null;
+    reason: string;
+    /**
+     * The policy that has the explicit Deny, or the kind of policy that lacks an Allow.
+     */
+    policy: string | null;
+    /**
+     * The position of the explicit Deny in that policy, from 1.
+     */
+    statement: number | null;
+    sid: string | null;
+    advice: string[];
 };
 /**
  * An active fault on one node, endpoint or mock key store.

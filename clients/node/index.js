@@ -98,6 +98,35 @@ const { findProgram } = require('./program.js');
  * @property {number | null} fault The number of the injected fault that affected the request.
  * @property {string | null} undeclaredRole The ARN of the caller's role if that role does not exist, in which case the
  *   call had the rights of the root user.
+ * @property {Decision | null} decision Null if no node has authenticated the call and responded.
+ */
+
+/**
+ * What the node used for a call.
+ * @typedef {object} Decision
+ * @property {string} principal The caller's ARN, or a service principal.
+ * @property {string} account The account in which key IDs and aliases were looked up.
+ * @property {string | null} undeclaredRole
+ * @property {string | null} viaService
+ * @property {string | null} sourceArn
+ * @property {string | null} keyArn The key behind the request's ID, alias or ciphertext.
+ * @property {string | null} destinationKeyArn The destination key of ReEncrypt.
+ * @property {string | null} readMode
+ * @property {boolean} lag Whether the call saw the old state of a lag.
+ * @property {Denial | null} denial
+ * @property {string[]} summary The record as lines of text.
+ */
+
+/**
+ * Why a call was denied. Only `reason` is set if the node evaluated no policy.
+ * @typedef {object} Denial
+ * @property {string | null} action
+ * @property {string | null} resource
+ * @property {string} reason
+ * @property {string | null} policy The policy that has the explicit Deny, or the kind of policy that lacks an Allow.
+ * @property {number | null} statement The position of the explicit Deny in that policy, from 1.
+ * @property {string | null} sid
+ * @property {string[]} advice
  */
 
 /**

@@ -41,7 +41,8 @@ function callLines({ calls, dropped }) {
     const outcome = status === null ? 'no response' : `${status} ${error ?? ''}`.trim();
     const cause = fault === null ? '' : ` (fault ${fault})`;
     const caller = role ? ` (undeclared role ${role})` : '';
-    return `${number}. ${region} ${operation}${key ? ` ${key}` : ''}: ${outcome}${cause}${caller}`;
+    const line = `${number}. ${region} ${operation}${key ? ` ${key}` : ''}: ${outcome}${cause}${caller}`;
+    return [line, ...(call.decision?.summary ?? [])].join('\n       ');
   });
   const omitted = dropped + calls.length - lines.length;
   return omitted > 0 ? [`(${omitted} earlier calls omitted)`, ...lines] : lines;

@@ -140,7 +140,8 @@ test('an unknown role is marked, or rejected with enforcement', async (context) 
     (await open.calls()).map((call) => call.undeclaredRole),
     [role, null],
   );
-  assert.match(await open.report(), /CreateKey: 200 \(undeclared role .*typo\)/);
+  assert.match(await open.report(), /CreateKey: 200 \(undeclared role .*typo\)\n +as .*assumed-role\/typo/);
+  assert.equal((await open.calls())[0].decision?.readMode, 'linearizable');
 });
 
 test('what cannot be done is said', async () => {

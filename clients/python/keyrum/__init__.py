@@ -7,7 +7,7 @@ with keyrum.Cluster(regions=["us-east-1", "eu-west-1"], nodes=3) as cluster:
 
 from ._program import KeyrumError, find_program
 from ._scope import FaultScope, Scope
-from ._types import ActiveFault, Call, Credentials, Facts, Message, Node, Nodes, Snapshot, Step
+from ._types import ActiveFault, Call, Credentials, Decision, Denial, Facts, Message, Node, Nodes, Snapshot, Step
 from .cluster import Cluster
 
 __all__ = [
@@ -15,6 +15,8 @@ __all__ = [
     "Call",
     "Cluster",
     "Credentials",
+    "Decision",
+    "Denial",
     "Facts",
     "FaultScope",
     "KeyrumError",

@@ -36,7 +36,9 @@ def _call(call: Call) -> str:
     request = [call["region"], call["operation"], call["key"], context]
     role = call.get("undeclared_role")
     response = [call["status"] or "no response", call["error"], fault, role and f"(undeclared role {role})"]
-    return f"{call['number']:>3}  " + " ".join(str(part) for part in [*request, "->", *response] if part)
+    line = f"{call['number']:>3}  " + " ".join(str(part) for part in [*request, "->", *response] if part)
+    decision = call.get("decision")
+    return "\n       ".join([line, *(decision["summary"] if decision else [])])
 
 
 def _faults(cluster: Cluster, error: BaseException | None) -> str:

@@ -31,12 +31,49 @@ class Facts(TypedDict):
     regions: dict[str, Nodes]
 
 
+class Denial(TypedDict):
+    """Why a call was denied.
+
+    `policy` has the explicit Deny, whose position from 1 is `statement`, or else lacks an Allow. Only `reason` is set
+    if the node evaluated no policy.
+    """
+
+    action: str | None
+    resource: str | None
+    reason: str
+    policy: str | None
+    statement: int | None
+    sid: str | None
+    advice: list[str]
+
+
+class Decision(TypedDict):
+    """What the node used for a call.
+
+    `key_arn` is the key behind the request's ID, alias or ciphertext. `lag` is whether the call saw the old state of a
+    lag. `summary` has the record as lines of text.
+    """
+
+    principal: str
+    account: str
+    undeclared_role: str | None
+    via_service: str | None
+    source_arn: str | None
+    key_arn: str | None
+    destination_key_arn: str | None
+    read_mode: str | None
+    lag: bool
+    denial: Denial | None
+    summary: list[str]
+
+
 class Call(TypedDict):
     """One KMS request that the endpoint received.
 
     `key` is the key as the request names it. `status` is the HTTP status, or None if no response has been sent.
     `fault` is the number of the injected fault that affected the request. `undeclared_role` is the ARN of the
     caller's role if that role does not exist, in which case the call had the rights of the root user.
+    `decision` is None if no node has authenticated the call and responded.
     """
 
     number: int
@@ -49,6 +86,7 @@ class Call(TypedDict):
     error: str | None
     fault: int | None
     undeclared_role: str | None
+    decision: Decision | None
 
 
 class ActiveFault(TypedDict):

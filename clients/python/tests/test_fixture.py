@@ -141,6 +141,7 @@ def test_a_failure_shows_calls_and_faults(pytester: pytest.Pytester) -> None:
         [
             "*- keyrum calls -*",
             "*1  us-east-1 CreateKey -> 200",
+            "*as arn:aws:iam::000000000000:root, key *, linearizable",
             "*2  us-east-1 Encrypt * -> 503 *(fault *)",
             "*- keyrum faults -*",
             "fault *ThrottlingException*",

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::http::{Request, Response, encode};
-use crate::{Cluster, Error, POLL_INTERVAL, START_TIMEOUT, warn};
+use crate::{Cluster, Decision, Error, POLL_INTERVAL, START_TIMEOUT, warn};
 
 /// A recorded KMS request. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -37,6 +37,8 @@ pub struct Call {
     /// The ARN of the caller's role if that role does not exist, in which case the call had the rights of the
     /// root user.
     pub undeclared_role: Option<String>,
+    /// What the node used. `None` if no node has authenticated the call and responded.
+    pub decision: Option<Decision>,
 }
 
 fn empty_if_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

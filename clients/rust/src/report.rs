@@ -89,6 +89,8 @@ fn call_line(call: &Call) -> String {
     line.extend(call.fault.map(|fault| format!(" (fault {fault})")));
     let role = call.undeclared_role.as_ref();
     line.extend(role.map(|role| format!(" (undeclared role {role})")));
+    let summary = call.decision.iter().flat_map(|decision| &decision.summary);
+    line.extend(summary.map(|text| format!("\n       {text}")));
     line
 }
 
