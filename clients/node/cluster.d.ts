@@ -71,7 +71,7 @@ export class Cluster {
     } | null, callback: (scope: Scope) => T | Promise<T>): Promise<T>;
     /**
      * Returns a session of a role, as the AWS service that the role trusts would get it.
-     * @param {string} role A name, `ACCOUNT:role/NAME` or an ARN.
+     * @param {string} role A name, `role/NAME`, `ACCOUNT:role/NAME` or an ARN.
      * @param {string} [sourceArn] The function, task or instance that runs as the role, for a trust policy that tests it.
      * @returns {Promise<Session>}
      */

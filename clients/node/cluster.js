@@ -235,7 +235,7 @@ class Cluster {
 
   /**
    * Returns a session of a role, as the AWS service that the role trusts would get it.
-   * @param {string} role A name, `ACCOUNT:role/NAME` or an ARN.
+   * @param {string} role A name, `role/NAME`, `ACCOUNT:role/NAME` or an ARN.
    * @param {string} [sourceArn] The function, task or instance that runs as the role, for a trust policy that tests it.
    * @returns {Promise<Session>}
    */

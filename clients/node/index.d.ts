@@ -97,7 +97,7 @@ export type Calls = {
      */
     key?: string | undefined;
     /**
-     * Affect only requests from this principal ARN, account or access key ID.
+     * Affect only requests from this principal (a name or an ARN), account or access key ID.
      */
     caller?: string | undefined;
     /**

@@ -52,7 +52,7 @@ const { findProgram } = require('./program.js');
  * @property {number} [times] Affect only this many matching requests.
  * @property {number} [share] Affect only this fraction of matching requests, such as 0.1.
  * @property {string} [key] Affect only requests for the key with this ID, ARN or alias.
- * @property {string} [caller] Affect only requests from this principal ARN, account or access key ID.
+ * @property {string} [caller] Affect only requests from this principal (a name or an ARN), account or access key ID.
  * @property {string} [region] Affect only requests in this Region.
  * @property {boolean} [afterChange] Execute each request before injecting the fault, so that a write takes effect.
  */

@@ -176,7 +176,7 @@ class Cluster:
     def create_session(self, role: str, source_arn: str | None = None) -> Credentials:
         """Return a session of a role, as the AWS service that the role trusts would get it.
 
-        role: a name, `ACCOUNT:role/NAME` or an ARN.
+        role: a name, `role/NAME`, `ACCOUNT:role/NAME` or an ARN.
         source_arn: the function, task or instance that runs as the role, for a trust policy that tests it.
         """
         flags = [] if source_arn is None else [f"--source-arn={source_arn}"]

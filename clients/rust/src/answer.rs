@@ -40,7 +40,7 @@ impl Answer {
         self.with_argument(format!("--key={key}"))
     }
 
-    /// Limits the fault to requests from this principal ARN, account or access key ID.
+    /// Limits the fault to requests from this principal (a name or an ARN), account or access key ID.
     pub fn caller(self, caller: &str) -> Self {
         self.with_argument(format!("--caller={caller}"))
     }

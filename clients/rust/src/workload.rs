@@ -31,8 +31,8 @@ impl fmt::Debug for Session {
 
 impl Cluster {
     /// Returns a session of a role, as the AWS service that the role trusts would get it. `role` is a name,
-    /// `ACCOUNT:role/NAME` or an ARN. `source_arn` is the function, task or instance that runs as the role, for a trust
-    /// policy that tests it.
+    /// `role/NAME`, `ACCOUNT:role/NAME` or an ARN. `source_arn` is the function, task or instance that runs as the role,
+    /// for a trust policy that tests it.
     pub fn create_session(&self, role: &str, source_arn: Option<&str>) -> Result<Session, Error> {
         self.commands.create_session(role, source_arn)
     }
