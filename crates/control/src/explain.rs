@@ -40,11 +40,11 @@ async fn query(
     question: &Question,
 ) -> Result<Explanation, ControlError> {
     history::check_region(cluster, region)?;
-    let node = status::best_node(cluster, region).await;
-    // Without a response, try any node, whose error names a cause such as an unreadable admin token.
-    let node = node
-        .map(|(node, _)| node)
-        .or_else(|| cluster.nodes_of(region).pop());
+    let best = status::best_node(cluster, region)
+        .await
+        .map(|(node, _)| node);
+    let responds = best.is_some();
+    let node = best.or_else(|| cluster.nodes_of(region).pop());
     let no_response = || {
         ControlError::Unavailable(format!(
             "no node of {region} responds; check the nodes with `keyrum cluster status`"
@@ -53,7 +53,14 @@ async fn query(
     let admin = node
         .and_then(|node| cluster.admin(&World::real(), &node))
         .ok_or_else(no_response)?;
-    admin.explain(question).await.map_err(|error| match error {
+    let explanation = async {
+        // Without a response so far, a quick request finds the cause, such as an unreadable admin token.
+        if !responds {
+            admin.status().await?;
+        }
+        admin.explain(question).await
+    };
+    explanation.await.map_err(|error| match error {
         AdminError::NoResponse { .. } => no_response(),
         AdminError::Rejected { message } => ControlError::Invalid(message),
         other => ControlError::Unavailable(other.to_string()),

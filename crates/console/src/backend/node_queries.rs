@@ -7,7 +7,7 @@ use keyrum_server::FeedPage;
 use keyrum_server::explain::Question;
 use keyrum_types::Region;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Query;
 

@@ -40,6 +40,13 @@ pub(super) async fn list(
     {
         notes.push(format!("Whether {region} is available. It is not running, so the request fails unless it starts on first use."));
     }
+    if explanation
+        .decisions
+        .iter()
+        .any(|decision| decision.action == "kms:CreateManagedKey")
+    {
+        notes.push("The permission on the AWS managed key, which does not exist until DescribeKey creates it.".to_owned());
+    }
     notes.extend(unknown_caller_details(question, caller, explanation));
     if service.faults().is_lagging() || service.group().delayed_state().is_some() {
         notes.push(format!(
