@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keyrum_runtime::BoxFuture;
 use keyrum_server::ApiRequest;
 use keyrum_server::decision::DECISION_HEADER;
-use keyrum_server::http::{EventStream, Handler, IncomingRequest, error_response};
+use keyrum_server::http::{EventStream, IncomingRequest, error_response};
 use keyrum_server::metrics::{self, RequestTimer};
 use keyrum_server::paths::LOCALSTACK_RESET;
 
@@ -80,10 +80,9 @@ impl<B: Executor> FrontEnd<B> {
         }
         response
     }
-}
 
-impl<B: Executor> Handler for FrontEnd<B> {
-    fn handle(&self, mut http: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
+    /// Routes a request, and responds to it.
+    pub(crate) fn respond(&self, mut http: IncomingRequest) -> BoxFuture<'_, HttpResponse> {
         Box::pin(async move {
             let (executor, monitors) = (&self.executor, &self.monitors);
             let console = self
@@ -136,7 +135,7 @@ impl<B: Executor> Handler for FrontEnd<B> {
         })
     }
 
-    fn event_stream<'a>(
+    pub(crate) fn console_stream<'a>(
         &'a self,
         request: &'a IncomingRequest,
     ) -> BoxFuture<'a, Option<EventStream>> {

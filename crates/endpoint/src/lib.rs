@@ -15,6 +15,7 @@ mod executor;
 mod failover;
 pub mod forward;
 mod front_end;
+mod handlers;
 pub mod health;
 mod hooks;
 mod in_process;

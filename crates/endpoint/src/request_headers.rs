@@ -24,29 +24,33 @@ pub(crate) const TIME_LEFT_HEADER: HeaderName = HeaderName::from_static("x-keyru
 /// The W3C Trace Context header, which names the caller's parent span.
 pub(crate) const TRACEPARENT: &str = "traceparent";
 
-/// The headers that describe one connection and not the message. Source: RFC 9110, sections 7.6.1 and 11.7.
-static HOP_BY_HOP_HEADERS: [HeaderName; 9] = [
-    header::CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    HeaderName::from_static("proxy-connection"),
-    header::TE,
-    header::TRAILER,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
+/// Returns whether a header describes one connection and not the message. Source: RFC 9110, sections 7.6.1 and 11.7.
+fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "proxy-connection"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
+    )
+}
 
 /// Removes the standard hop-by-hop headers and those that `Connection` lists, except for those that `keep` selects.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, keep: impl Fn(&HeaderName) -> bool) {
     // Most messages have none, and one pass over their few names costs less than hashing each of these.
-    if !headers.keys().any(|name| HOP_BY_HOP_HEADERS.contains(name)) {
+    if !headers.keys().any(is_hop_by_hop) {
         return;
     }
     let lists = headers.get_all(header::CONNECTION).iter();
     let listed = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
-    let listed: Vec<HeaderName> = listed.filter_map(|name| name.trim().parse().ok()).collect();
-    for name in listed.into_iter().chain(HOP_BY_HOP_HEADERS.iter().cloned()) {
+    let mut names: Vec<HeaderName> = listed.filter_map(|name| name.trim().parse().ok()).collect();
+    names.extend(headers.keys().filter(|name| is_hop_by_hop(name)).cloned());
+    for name in names {
         if headers.contains_key(&name) && !keep(&name) {
             headers.remove(name);
         }
