@@ -5,6 +5,7 @@
 //! authorization reads, but no plaintext, ciphertext, token or password.
 
 use hyper::body::Bytes;
+use keyrum_authz::DeniedReason;
 use keyrum_service::{CUSTOM_MATERIAL_TAG, CallTrace, Service};
 use keyrum_state::{Caller, KeyRef};
 use keyrum_types::key_arn;
@@ -49,10 +50,15 @@ pub struct ExplainedDenial {
 impl DeniedCall {
     pub(crate) async fn explain(self, service: &Service) -> ExplainedDenial {
         let (group, caller) = (service.group(), &self.caller);
-        let trace = match self.trace.denied_entry() {
+        let mut trace = match self.trace.denied_entry() {
             Some(index) => group.trace_denied_entry(index).await.unwrap_or_default(),
             None => self.trace.authorization,
         };
+        // A key that another account does not have is checked against an empty policy, which nobody could correct.
+        trace.denial.take_if(|check| {
+            check.evidence.resource == "*"
+                && check.evidence.denied == Some(DeniedReason::NoResourceBasedPolicy)
+        });
         let mut denial = match &trace.denial {
             Some(check) => report::denial(&check.state, caller, &check.evidence),
             None => Denial {
