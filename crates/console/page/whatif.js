@@ -40,7 +40,7 @@ function verdict(result) {
   const [colour, word] = result.allowed === null ? ['pending', 'Not evaluated'] : result.allowed ? ['good', 'Allowed'] : ['bad', 'Denied'];
   const prefix = result.allowed === null ? 'The request fails before authorization is checked: ' : result.allowed ? 'The request is authorized, but fails for another reason: ' : '';
   return [h('p', { class: `verdict ${colour}` }, word), result.message ? h('p', null, prefix, result.message) : null,
-    result.not_evaluated?.map((/** @type {string} */ line) => h('p', { class: 'soft' }, `Not evaluated: ${line}`)),
+    ...(result.not_evaluated ?? []).map((/** @type {string} */ line) => h('p', { class: 'soft' }, `Not evaluated: ${line}`)),
     explanation(result)];
 }
 
