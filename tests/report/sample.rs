@@ -180,6 +180,7 @@ fn calls(rng: &mut SampleRng, keys: &[String], faults: &[FaultWindow]) -> Vec<Ca
             outcome,
             role: None,
             is_retry: false,
+            decision: None,
         });
     }
     // Scale the start times so that the calls span the whole run.
