@@ -36,3 +36,4 @@ pub use key_stores::{MockStore, MockStores, StoreFault};
 pub use plan::node_faults;
 pub use report::{ActiveFault, FaultReport, FaultSummary, NodeFaults, effect_count, heal, list};
 pub use request::{FaultRequest, FaultSpec, OutageMode};
+pub use unknown_caller::check_caller;

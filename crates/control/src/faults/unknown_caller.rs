@@ -9,7 +9,7 @@ use super::request::FaultSpec;
 use crate::ControlError;
 use crate::discovery::RunningCluster;
 
-/// Returns a warning if the fault's caller is not known to exist. Fails if its name is ambiguous.
+/// Checks the fault's caller, if it has one.
 pub(super) async fn warning(
     cluster: &RunningCluster,
     spec: &FaultSpec,
@@ -21,6 +21,14 @@ pub(super) async fn warning(
     else {
         return Ok(None);
     };
+    check_caller(cluster, caller).await
+}
+
+/// Returns a warning if a caller is not known to exist. Fails if its name is ambiguous.
+pub async fn check_caller(
+    cluster: &RunningCluster,
+    caller: &str,
+) -> Result<Option<String>, ControlError> {
     let Some(identities) = cluster.identities().await else {
         return Ok(Some(format!(
             "the caller {caller} was not checked, because no Region has a quorum"

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyrum_control::Failure;
-use keyrum_control::faults::FaultInjector;
+use keyrum_control::faults::{FaultInjector, check_caller};
 use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
 use keyrum_endpoint::api_faults::ApiFaultInjection;
 use keyrum_node::fault_rules::FaultRule;
@@ -22,7 +22,7 @@ use crate::scenario::effect::{Effect, StopMode};
 const ONLY_SIMULATED: &str = "real processes do not support this fault; use `keyrum lab sim`";
 
 impl ScenarioInjector {
-    /// Executes a fault's effects, and returns the action that ends them. Returns `None` for an instantaneous fault,
+    /// Executes a fault's effects, and returns the actions that end them. There are none for an instantaneous fault,
     /// such as a membership change. With `is_rule`, nodes that start later inject their parts too.
     pub(super) async fn apply(
         &mut self,
@@ -30,7 +30,7 @@ impl ScenarioInjector {
         injector: &FaultInjector,
         effects: Vec<Effect>,
         is_rule: bool,
-    ) -> Result<Option<Undo>, Failure> {
+    ) -> Result<Vec<Undo>, Failure> {
         let (mut parts, mut api_faults, mut undos) = (Vec::new(), Vec::new(), Vec::new());
         for effect in effects {
             match effect {
@@ -41,7 +41,13 @@ impl ScenarioInjector {
                 Effect::Service(nodes, fault) => {
                     parts.extend(nodes.into_iter().map(|node| (node, fault.clone())))
                 }
-                Effect::Api(fault) => api_faults.push(fault),
+                Effect::Api(injection) => {
+                    // An unknown caller needs no warning, because a fault without effect makes the run inconclusive.
+                    if let Some(caller) = &injection.fault.caller {
+                        check_caller(&injector.cluster, caller).await?;
+                    }
+                    api_faults.push(injection);
+                }
                 Effect::Stop(nodes, how) => undos.push(self.stop(nodes, how).await?),
                 Effect::Corrupt(node, corruption, file) => {
                     self.corrupt(&node, corruption, file).await?;
@@ -85,17 +91,14 @@ impl ScenarioInjector {
                 | Effect::RotateDomainKey(_) => return Err(ONLY_SIMULATED.into()),
             }
         }
-        if !parts.is_empty() || !api_faults.is_empty() {
+        while !parts.is_empty() || !api_faults.is_empty() {
+            let parts = std::mem::take(&mut parts);
             undos.push(
                 self.inject_parts(plan_index, injector, parts, api_faults.pop(), is_rule)
                     .await?,
             );
         }
-        assert!(
-            undos.len() <= 1 && api_faults.is_empty(),
-            "one action must end all effects of a fault"
-        );
-        Ok(undos.pop())
+        Ok(undos)
     }
 
     /// Stops nodes, and returns the action that lets them run again.
