@@ -8,6 +8,7 @@ mod iam;
 mod local_kms;
 mod localstack;
 mod permission_model;
+mod principals;
 mod regions;
 mod roles;
 mod workloads;
