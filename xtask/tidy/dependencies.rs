@@ -115,6 +115,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "xks",
             "authz",
             "audit",
+            "checkers",
             "lab",
             "explorer",
             "http-fixtures",

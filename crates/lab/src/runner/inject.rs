@@ -115,8 +115,8 @@ pub(super) struct ScenarioInjector {
     packets: Option<Rc<PacketFilter>>,
     program_faults: ProgramFaults,
     windows: Vec<FaultWindow>,
-    /// The active faults by index in the plan. Each has its index in `windows`, and the action that ends it.
-    active: BTreeMap<usize, (usize, Undo)>,
+    /// The active faults by index in the plan. Each has its index in `windows`, and the actions that end it.
+    active: BTreeMap<usize, (usize, Vec<Undo>)>,
     /// Chooses how writes are torn.
     rng: SeededRng,
     seed: u64,
@@ -339,34 +339,34 @@ impl ScenarioInjector {
             let recorded = &mut self.windows[window_index].effects;
             *recorded = Some(effects).max(*recorded);
         }
-        match applied? {
-            Some(undo) => {
-                let stopped = match &undo {
-                    Undo::Restart(nodes) | Undo::Resume(nodes) => &nodes[..],
-                    Undo::Replace(node) => std::slice::from_ref(node),
-                    Undo::RestorePower(power_cut) => &power_cut.nodes[..],
-                    Undo::ClearParts { .. } | Undo::ClearKeyStore(_) => &[],
-                };
-                // Record the stop immediately, because a script's next line may need the leader before the observer
-                // polls again.
-                stopped.iter().for_each(|node| {
-                    self.observations
-                        .record_status(node, None, self.recorder.now_us())
-                });
-                // Stopping nodes counts as one effect. The effects of other faults are counted when they end.
-                window.effects = (!stopped.is_empty()).then_some(1);
-                if let Undo::RestorePower(power_cut) = &undo {
-                    window.effects = power_cut.lost_changes;
-                    self.power_losses.insert(self.windows.len());
-                }
-                self.active.insert(plan_index, (self.windows.len(), undo));
+        let undos = applied?;
+        for undo in &undos {
+            let stopped = match undo {
+                Undo::Restart(nodes) | Undo::Resume(nodes) => &nodes[..],
+                Undo::Replace(node) => std::slice::from_ref(node),
+                Undo::RestorePower(power_cut) => &power_cut.nodes[..],
+                Undo::ClearParts { .. } | Undo::ClearKeyStore(_) => &[],
+            };
+            // Record the stop immediately, because a script's next line may need the leader before the observer
+            // polls again.
+            stopped.iter().for_each(|node| {
+                self.observations
+                    .record_status(node, None, self.recorder.now_us())
+            });
+            // Stopping nodes counts as one effect. The effects of other faults are counted when they end.
+            window.effects = window.effects.or((!stopped.is_empty()).then_some(1));
+            if let Undo::RestorePower(power_cut) = undo {
+                window.effects = power_cut.lost_changes;
+                self.power_losses.insert(self.windows.len());
             }
-            None => {
-                // The fault is instantaneous, so it is already over.
-                let now_us = self.recorder.now_us();
-                (window.effects, window.until_us) = (Some(1), Some(now_us));
-                self.observations.record_fault_cleared(now_us);
-            }
+        }
+        if undos.is_empty() {
+            // The fault is instantaneous, so it is already over.
+            let now_us = self.recorder.now_us();
+            (window.effects, window.until_us) = (Some(1), Some(now_us));
+            self.observations.record_fault_cleared(now_us);
+        } else {
+            self.active.insert(plan_index, (self.windows.len(), undos));
         }
         self.windows.push(window);
         Ok(())
@@ -379,22 +379,27 @@ impl ScenarioInjector {
         effects: &[Effect],
         injector: &FaultInjector,
     ) -> Vec<(usize, u64)> {
-        let is_killed = |node: &NodeName| {
-            effects.iter().any(|effect| {
-matches!(effect, Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }) if nodes.contains(node))
-|| matches!(effect, Effect::Corrupt(corrupted, ..) if corrupted == node)
-})
-        };
+        let mut killed = Vec::new();
+        for effect in effects {
+            if let Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }) = effect {
+                killed.extend(nodes);
+            } else if let Effect::Corrupt(node, ..) = effect {
+                killed.push(node);
+            }
+        }
+        let is_killed = |node: &NodeName| killed.contains(&node);
         let mut ended = Vec::new();
-        for (plan_index, (window_index, undo)) in &self.active {
-            if let Undo::ClearParts {
-                node_fault_numbers,
-                targets,
-                drops_packets,
-                nodes_to_restart,
-                api_fault_number,
-                ..
-            } = undo
+        for (plan_index, (window_index, undos)) in &self.active {
+            if let [
+                Undo::ClearParts {
+                    node_fault_numbers,
+                    targets,
+                    drops_packets,
+                    nodes_to_restart,
+                    api_fault_number,
+                    ..
+                },
+            ] = &undos[..]
                 && !node_fault_numbers.is_empty()
                 && nodes_to_restart.is_empty()
                 && targets.iter().any(is_killed)

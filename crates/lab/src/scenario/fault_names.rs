@@ -75,9 +75,8 @@ impl FaultPlan {
             };
             let has_only_timing = *self == timing;
             self.replace_with_words(&text)?;
-            return has_only_timing.then_some(()).ok_or_else(|| {
-"a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`".to_owned()
-});
+            let error = "a table with `inject` accepts only `at`, `for` and `when`; move the other settings into `inject`";
+            return has_only_timing.then_some(()).ok_or(error.to_owned());
         }
         if self.name.is_empty() {
             "table".clone_into(&mut self.name);

@@ -177,7 +177,7 @@ impl FaultPlan {
             Kind::Away => return with_partition(Effect::AdvanceClocksAtEnd(self.advance_ms())),
             Kind::Answer => self.answer_effect(seed)?,
             Kind::Lag | Kind::Hold | Kind::ReadFails => {
-                unreachable!("`resolve` gives these a `spec`")
+                return Err("write this fault with the words of `keyrum fault`".to_owned());
             }
             Kind::HalfOpen => Effect::HalfOpen(node),
             Kind::CertificatesEnd => Effect::ExpireCertificates(region),

@@ -15,9 +15,26 @@ use super::{
 impl ScenarioInjector {
     /// Clears an active fault, restarts the nodes that it stopped, and records its end and its effect count.
     pub(super) async fn end(&mut self, plan_index: usize) -> Result<(), Failure> {
-        let Some((window_index, undo)) = self.active.remove(&plan_index) else {
+        let Some((window_index, undos)) = self.active.remove(&plan_index) else {
             return Ok(());
         };
+        for undo in undos.into_iter().rev() {
+            let earlier_count = self.windows[window_index].effects;
+            self.undo(plan_index, window_index, undo).await?;
+            let count = &mut self.windows[window_index].effects;
+            *count = earlier_count.max(*count);
+        }
+        self.windows[window_index].until_us = Some(self.recorder.now_us());
+        Ok(())
+    }
+
+    /// Performs one of the actions that end a fault, and stores the effect count that it reveals.
+    async fn undo(
+        &mut self,
+        plan_index: usize,
+        window_index: usize,
+        undo: Undo,
+    ) -> Result<(), Failure> {
         let all_fault_numbers = undo.fault_numbers();
         match undo {
             Undo::ClearParts {
@@ -76,7 +93,6 @@ impl ScenarioInjector {
         }
         self.program_faults
             .unregister_lab_faults(&all_fault_numbers);
-        self.windows[window_index].until_us = Some(self.recorder.now_us());
         Ok(())
     }
 
@@ -122,7 +138,8 @@ impl ScenarioInjector {
     pub(super) fn restartable(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
         let injector = processes::injector(&self.data_dir)?;
         let is_kept_down = |node: &NodeName| {
-            self.active.values().any(|(_, undo)| match undo {
+            let mut undos = self.active.values().flat_map(|(_, undos)| undos);
+            undos.any(|undo| match undo {
                 Undo::Restart(nodes) | Undo::RestorePower(PowerCut { nodes, .. }) => {
                     nodes.contains(node)
                 }

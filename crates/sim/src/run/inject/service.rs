@@ -31,7 +31,9 @@ impl Run {
                 fault: fault.clone(),
                 for_ms: None,
             };
-            let faults = &self.machines[0].cluster.service_faults[region];
+            let faults = self.machines[0].cluster.service_faults.get(region);
+            let faults =
+                faults.ok_or("only a kind of the component `Api` can affect the service")?;
             faults
                 .inject_with_capture(request, FaultEffects::capture(fault, Arc::new(state)))
                 .map_err(|error| error.to_string())?;
