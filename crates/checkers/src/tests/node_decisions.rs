@@ -58,7 +58,9 @@ fn a_service_is_judged_by_the_statements_that_name_it() {
     ] {
         let checker = "authorization-order";
         assert_holds(checker, history(allowed.clone(), principal, is_denied));
-        assert_fails(checker, history(allowed, principal, !is_denied), &[0, 1, 2]);
+        let result = run_checker(checker, history(allowed, principal, !is_denied));
+        let offenders: Vec<_> = result.findings.iter().map(|found| found.offender).collect();
+        assert_eq!(offenders, [Some(2)], "{principal}: {result:#?}");
     }
 }
 
@@ -78,4 +80,18 @@ fn only_a_rejection_on_an_old_state_may_be_stale() {
     };
     assert_holds("linearizable", history("eventual"));
     assert_fails("linearizable", history("linearizable"), &[0, 1]);
+}
+
+/// Catches an asymmetric key that a lag hides from Decrypt, and that counts as lost.
+#[test]
+fn only_a_symmetric_ciphertext_decrypts_on_an_old_state() {
+    let history = |algorithm: &str| {
+        let fields =
+            json!({ "KeyId": arn(KEY), "EncryptionAlgorithm": algorithm, "CiphertextBlob": "#1" });
+        let call = |span, operation| succeeded(span, operation, fields.clone(), fields.clone());
+        let decrypt = rejected(call((3, 4), "Decrypt"), "NotFoundException", "");
+        vec![call((1, 2), "Encrypt"), reported(ROOT, "eventual", decrypt)]
+    };
+    assert_holds("decryptable", history("RSAES_OAEP_SHA_1"));
+    assert_fails("decryptable", history("SYMMETRIC_DEFAULT"), &[0, 1]);
 }
