@@ -169,6 +169,36 @@ async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
     change_identity(&cluster, &change).await;
 }
 
+/// Catches a merge or a resend that is too large for one log entry, and takes effect in parts or not at all.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_identities_are_recovered_at_once() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let users =
+        Vec::from_iter((0..300).map(|number| format!("[[account.user]]\nname = 'user{number}'\n")));
+    let text = format!(
+        "[[account]]\nid = '111122223333'\n[[account.user]]\nname = 'bob'\n\
+         access_keys = [{{ id = '{BOB}', secret = '{SECRET}', active = false }}]\n{}",
+        users.concat()
+    );
+    std::fs::write(&file, text).unwrap();
+    let cluster = lose_a_revocation(FIRST_REGION, &["apply", file.path().to_str().unwrap()]).await;
+    cluster.command(&["reconcile", FIRST_REGION]).await;
+    for (region, event) in [
+        (FIRST_REGION, "StagedIdentitiesMerged"),
+        (SECOND_REGION, "IdentitiesSwitched"),
+    ] {
+        assert_eq!(list_keys(&cluster, region, BOB).await, UNRECOGNIZED);
+        let history = cluster
+            .run_keyrum("log", &["show", "--json", "--region", region])
+            .await;
+        assert!(
+            String::from_utf8_lossy(&history.stdout).contains(event),
+            "{region} has no {event}"
+        );
+    }
+    cluster.command(&["status", "--check"]).await;
+}
+
 /// Catches a cluster with an identity file that cannot start without its first Region, and a new first Region that
 /// creates a deleted user from that file again.
 #[tokio::test(flavor = "multi_thread")]
