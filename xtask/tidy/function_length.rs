@@ -10,7 +10,7 @@ const LONG_FUNCTIONS_MAX: usize = 70;
 const SCREEN_LINES: usize = 70;
 
 /// The functions that may be longer, because each is one exhaustive match with independent arms.
-const TABLES: [(&str, &str); 11] = [
+const TABLES: [(&str, &str); 12] = [
     (
         "crates/lab/src/scenario/injection/command.rs",
         "command_effects",
@@ -25,6 +25,7 @@ const TABLES: [(&str, &str); 11] = [
         "crates/server/src/operations/errors/refusal.rs",
         "refusal_to_api_error",
     ),
+    ("crates/state/src/lib.rs", "decide"),
     ("crates/state/src/state.rs", "put"),
     ("crates/state/src/state.rs", "remove"),
     ("crates/state/src/state/queries.rs", "rows"),
