@@ -27,6 +27,9 @@ const HANDSHAKE_ROUND_TRIPS: u32 = 5;
 /// The most slow incoming handshakes that a node keeps open. Their peers are not authenticated yet.
 const SLOW_HANDSHAKES_MAX: usize = 64;
 
+/// How much the extra time for slow incoming handshakes grows when it runs out. Each retry takes several round trips.
+const EXTRA_TIME_FACTOR: u32 = 32;
+
 /// Opens a stream with `connect` and runs `handshake` on it, until that succeeds or either returns an error.
 pub(super) async fn dial<S, T, C, H>(
     connect: impl Fn() -> C,
@@ -64,12 +67,18 @@ where
     }
 }
 
-/// A node's slow incoming handshakes, oldest first. Dropping a sender ends its handshake.
+/// A node's slow incoming handshakes.
 #[derive(Default)]
-pub(super) struct SlowHandshakes(Mutex<VecDeque<oneshot::Sender<()>>>);
+pub(super) struct SlowHandshakes {
+    /// One sender for each, oldest first. Dropping a sender ends its handshake.
+    places: Mutex<VecDeque<oneshot::Sender<()>>>,
+    /// How much longer they may take, once one has timed out. It never shrinks, because fast peers would keep a slow one
+    /// out.
+    extra_time: Mutex<Duration>,
+}
 
 impl SlowHandshakes {
-    /// Runs an incoming handshake until it ends, or until too many later ones are slow too.
+    /// Runs an incoming handshake until it ends or times out, or until too many later ones are slow too.
     pub(super) async fn run<T>(
         &self,
         handshake: impl Future<Output = io::Result<T>>,
@@ -80,18 +89,27 @@ impl SlowHandshakes {
         }
         let (place, evicted) = oneshot::channel();
         {
-            let mut places = lock(&self.0);
+            let mut places = lock(&self.places);
             places.retain(|place| !place.is_closed());
             if places.len() == SLOW_HANDSHAKES_MAX {
                 places.pop_front();
             }
             places.push_back(place);
         }
+        let allowed = HANDSHAKE_TIMEOUT.max(*lock(&self.extra_time));
         tokio::select! {
             biased;
-            result = handshake => result,
-            _ = evicted => Err(io::Error::new(io::ErrorKind::TimedOut, "the handshake timed out")),
+            result = handshake => return result,
+            _ = evicted => {}
+            () = sleep(allowed) => {
+                let mut extra_time = lock(&self.extra_time);
+                *extra_time = Duration::max(*extra_time, allowed * EXTRA_TIME_FACTOR);
+            }
         }
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the handshake timed out",
+        ))
     }
 }
 
@@ -140,6 +158,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_oldest_slow_handshake_makes_room() {
         let slow = Arc::<SlowHandshakes>::default();
+        // Three timeouts raise the limit to more than a day.
+        for _ in 0..3 {
+            slow.run(succeed_after(HOUR)).await.unwrap_err();
+        }
         let silent = Vec::from_iter((0..SLOW_HANDSHAKES_MAX).map(|_| {
             let slow = slow.clone();
             keyrum_runtime::spawn(async move { slow.run::<()>(pending()).await })
