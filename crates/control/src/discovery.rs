@@ -24,7 +24,7 @@ use keyrum_types::Region;
 
 use crate::ControlError;
 use crate::admin_client::AdminClient;
-use crate::host::ProcessState;
+use crate::process_state::ProcessState;
 use crate::supervisor::protocol;
 use crate::supervisor::protocol::{ProcessInfo, Reply, Request, RequestHandler};
 use run_file::{ClusterAddresses, NodeAddresses, NotRunning, RegionAddresses, RunFile};

@@ -8,7 +8,6 @@ pub mod child;
 mod freezer;
 pub mod in_process;
 mod power_loss;
-mod process_state;
 pub mod proxy;
 
 use std::collections::BTreeMap;
@@ -24,9 +23,9 @@ use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
 use keyrum_types::Region;
 
-pub use self::process_state::ProcessState;
 use crate::Failure;
 use crate::admin_client::AdminClient;
+pub use crate::process_state::ProcessState;
 
 /// A consistent cut of all Regions, to which running nodes can return.
 pub type RewindPoints = BTreeMap<Region, RewindPoint>;

@@ -19,6 +19,7 @@ pub mod history;
 pub mod host;
 pub mod http;
 pub mod membership;
+mod process_state;
 pub mod propagation;
 pub mod recovery;
 pub mod role_session;

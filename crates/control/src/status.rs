@@ -19,7 +19,7 @@ use crate::ControlError;
 use crate::admin_client::AdminClient;
 use crate::discovery::RunningCluster;
 use crate::discovery::run_file::NodeAddresses;
-use crate::host::ProcessState;
+use crate::process_state::ProcessState;
 use crate::supervisor::protocol::ProcessInfo;
 
 /// The largest clock skew between two hosts that is not reported.

@@ -19,7 +19,7 @@ use super::error::FaultError;
 use super::injector::{FaultInjector, rejection};
 use super::key_stores::StoreFault;
 use crate::ControlError;
-use crate::host::ProcessState;
+use crate::process_state::ProcessState;
 use crate::supervisor::protocol::{ApiFaultRequest, HealReport, Reply, Request};
 
 /// The active faults, and the state of each node.

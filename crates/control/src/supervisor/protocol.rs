@@ -27,7 +27,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
 
-use crate::host::ProcessState;
+use crate::process_state::ProcessState;
 
 /// The maximum length of the socket's path, in bytes. The system's limit is 107 on Linux and 103 on macOS.
 const SOCKET_PATH_BYTES_MAX: usize = 100;
