@@ -5,11 +5,11 @@
 //! every request it receives.
 
 mod contact;
-pub(crate) mod hung_disk;
 mod skew;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use keyrum_runtime::lock;
@@ -25,6 +25,9 @@ pub const CLOCK_SKEW_MAX_MS: u64 = keyrum_state::CLOCK_JUMP_MAX_MS;
 
 /// With less free space than this, the next extension of the log or the history may fail.
 const FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// The age of an unsynced write at which a node stops being ready. A write can wait for three syncs.
+pub(crate) const UNSYNCED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The kinds of reasons for which a node is not ready, in order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,9 +170,7 @@ impl Group {
             .as_ref()
             .is_none_or(|why| why.cause != Cause::Quorum);
         // A hung disk also keeps a node from following a new leader. Only a leader reports a lost quorum first.
-        if let Some(hung) =
-            hung_disk::not_ready_reason(inner).filter(|_| has_quorum || !self.is_leader())
-        {
+        if let Some(hung) = hung_disk_reason(inner).filter(|_| has_quorum || !self.is_leader()) {
             return Some(hung);
         }
         if has_quorum && monitor.disk_full.load(Ordering::Relaxed) {
@@ -213,6 +214,17 @@ impl Group {
     }
 }
 
+/// Returns the reason if a write has waited too long.
+fn hung_disk_reason(inner: &Inner) -> Option<NotReady> {
+    (inner.pending_writes.oldest_age() >= UNSYNCED_AGE_MAX).then(|| {
+        Cause::Disk.because(format!(
+            "a write to its Raft log has waited more than {} s for the disk, so the node does not count toward a \
+             quorum; check the disk, and do not stop the Region's other nodes",
+            UNSYNCED_AGE_MAX.as_secs()
+        ))
+    })
+}
+
 /// Runs the probes until the node closes or stops itself.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
     let mut stop = inner.shutdown.watch_stop();
@@ -222,6 +234,5 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
         _ = stop.wait_for(Option::is_some) => {}
         () = contact::watch(&inner) => {}
         () = skew::watch(&inner) => {}
-        () = hung_disk::watch(&inner) => {}
     }
 }

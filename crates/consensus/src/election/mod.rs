@@ -6,6 +6,7 @@ pub(crate) mod leadership;
 #[cfg(test)]
 mod follower_tests;
 pub(crate) mod heartbeat;
+pub(crate) mod hung_disk;
 pub(crate) mod leader_change;
 pub(crate) mod leader_contact;
 #[cfg(test)]

@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::group::Group;
 use crate::history::search::HistoryStatus;
 use crate::membership::voters::Voters;
-use crate::readiness::hung_disk::UNSYNCED_AGE_MAX;
-use crate::readiness::{Cause, NotReady};
+use crate::readiness::{Cause, NotReady, UNSYNCED_AGE_MAX};
 
 /// A node's role in its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
