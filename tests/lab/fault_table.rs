@@ -123,7 +123,7 @@ async fn call(cluster: &Cluster, operation: &str, input: Value, limit: Duration)
     }
 }
 
-/// Creates both kinds of custom key store. Returns a key of the external one, and the ID of the other.
+/// Creates both kinds of custom key store. Returns the response to an Encrypt in the external one, and the ID of the other.
 async fn create_key_stores(cluster: &Cluster) -> (Value, Value) {
     let call = async |operation, input| call(cluster, operation, input, wait::LONG).await;
     let [proxy, hsm] =
@@ -133,18 +133,26 @@ async fn create_key_stores(cluster: &Cluster) -> (Value, Value) {
     cluster.run_keyrum("test", &["settle"]).await;
     (input["Origin"], input["XksKeyId"]) = (json!("EXTERNAL_KEY_STORE"), json!("foo"));
     let key = call("CreateKey", input).await["KeyMetadata"]["KeyId"].take();
-    (key, call("CreateCustomKeyStore", hsm).await)
+    let sealed = call("Encrypt", json!({ "KeyId": key, "Plaintext": "aGk=" })).await;
+    (sealed, call("CreateCustomKeyStore", hsm).await)
 }
 
 /// Makes requests that a fault of this kind can affect.
-async fn send_traffic(cluster: &Cluster, kind: FaultKind, (key, hsm): &(Value, Value)) {
+async fn send_traffic(cluster: &Cluster, kind: FaultKind, (sealed, hsm): &(Value, Value)) {
     let call =
         async |operation, input| call(cluster, operation, input, Duration::from_millis(300)).await;
     match kind {
         FaultKind::Store(StoreFault::LocksOut) => call("ConnectCustomKeyStore", hsm.clone()).await,
-        FaultKind::Store(_) => call("Encrypt", json!({ "KeyId": key, "Plaintext": "aGk=" })).await,
+        FaultKind::Store(StoreFault::Rotates) => call("Decrypt", sealed.clone()).await,
+        FaultKind::Store(_) => {
+            call(
+                "Encrypt",
+                json!({ "KeyId": sealed["KeyId"], "Plaintext": "aGk=" }),
+            )
+            .await
+        }
         FaultKind::Lag => call("ListKeys", json!({})).await,
-        FaultKind::ReadFails => return drop(cluster.run_keyrum("log", &[]).await),
+        FaultKind::ReadFails => return drop(cluster.run_keyrum("log", &["verify"]).await),
         _ => {
             let key = call("CreateKey", json!({ "MultiRegion": true })).await;
             call(
@@ -215,11 +223,17 @@ async fn extended_the_column_of_a_running_cluster_is_true() {
             continue;
         }
         wait::until_true("a settled cluster", wait::LONG, async || {
+            // After a full disk, a node restarts on its own, some time after the heal.
             cluster
-                .run_keyrum("test", &["settle"])
+                .try_command(&["status", "--check"])
                 .await
                 .status
                 .success()
+                && cluster
+                    .run_keyrum("test", &["settle"])
+                    .await
+                    .status
+                    .success()
         })
         .await;
         if matches!(row.kind, FaultKind::BitFlip | FaultKind::Tear) {

@@ -138,7 +138,7 @@ fn mistakes_are_rejected_before_any_run() {
             1,
             "with nodes=9: a Region must have 1 to 5 nodes",
         ),
-        ("--vary nodes=3,1", 1, "requires 2 nodes"),
+        ("--vary nodes=3,1", 1, "has only one node"),
         (
             "--vary speed=1",
             1,
@@ -146,7 +146,11 @@ fn mistakes_are_rejected_before_any_run() {
         ),
         ("--vary topology.speed=1", 1, "unknown field `speed`"),
         ("--vary fault.2.for=1s", 1, "a number from 1 to 1"),
-        ("--vary fault.node=4", 1, "us-east-1 has no node 4"),
+        (
+            "--vary 'fault.inject=cut us-east-1/4'",
+            1,
+            "us-east-1 has no node 4",
+        ),
         ("--vary per_minute=1", 1, "no `random` table"),
         ("--vary loss=0.1", 1, "the topology has only one"),
         ("--vary nodes=3 --vary topology.nodes=5", 1, "varies twice"),

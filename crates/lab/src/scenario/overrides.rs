@@ -85,7 +85,7 @@ impl Override {
         let short_names = || SHORT_NAMES.iter().flat_map(|(_, names)| names.iter());
         if path.len() == 1 && !short_names().any(|name| *name == self.name) {
             return Err(format!(
-                "there is no setting {:?}; use one of {}, or a path such as fault.1.latency",
+                "there is no setting {:?}; use one of {}, or a path such as fault.1.inject",
                 self.name,
                 list(short_names())
             ));
