@@ -9,6 +9,7 @@
 const { SOURCE_VARIABLES, profileSettings, selectsIdentity } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
+const { Roles } = require('./roles.js');
 const { realProcess } = require('./variables.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
@@ -77,6 +78,9 @@ function childVariables(pairs) {
   if (realProcess !== process && Object.entries(realProcess.env).every(([name, value]) => env[name] === value)) {
     for (const name of [...KEYS, ...SELECTORS]) if (env[name] === realProcess.env[name]) env[name] = process.env[name];
   }
+  // The environment may have been copied before the test selected its role.
+  const roles = Roles.at(env.AWS_ENDPOINT_URL_KMS || env.AWS_ENDPOINT_URL);
+  if (env.AWS_ACCESS_KEY_ID === 'test') Object.assign(env, roles?.variables);
   const entries = Object.entries(preferSelected(env));
   return entries.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`));
 }

@@ -38,7 +38,8 @@ class Roles {
    * @param {string | undefined} endpoint
    */
   static at(endpoint) {
-    return [...running].find((roles) => roles.#endpoint === endpoint && roles.#current.role != null);
+    const names = [endpoint, endpoint?.replace('//localhost:', '//127.0.0.1:')];
+    return [...running].find((roles) => names.includes(roles.#endpoint) && roles.#current.role != null);
   }
 
   get #current() {

@@ -23,6 +23,7 @@ from typing import Any, Callable
 
 from ._credentials import ClusterCredentials
 from ._environment import ROOT_KEYS, DefaultIdentity, Override
+from ._roles import with_role
 
 SERVICES = ("kms", "sts", "iam")
 
@@ -135,6 +136,8 @@ def prefer_selected_identity(default: DefaultIdentity) -> Iterator[None]:
 
     def without_root_keys(start: Callable[..., Any]) -> Callable[..., Any]:
         def start_child(*arguments: Any, **keywords: Any) -> Any:
+            if keywords.get("env"):
+                keywords["env"] = with_role(keywords["env"])
             if (given := keywords.get("env")) and is_overridden(given):
                 keywords["env"] = {name: value for name, value in given.items() if name not in ROOT_KEYS}
             override = Override(dict.fromkeys(ROOT_KEYS) if is_overridden() else {})

@@ -13,11 +13,11 @@ import importlib
 import os
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ._environment import Override, profile_settings, session_variables
+from ._environment import ROOT_KEYS, Override, profile_settings, session_variables
 from ._program import KeyrumError
 from ._scope import Scope
 from ._types import Credentials
@@ -76,6 +76,11 @@ class Roles:
             selection.is_stale = True
         self.export()
 
+    def serves(self, url: str) -> bool:
+        """Return whether a URL leads to the cluster."""
+        given, own = (f"{each}/".replace("//localhost:", "//127.0.0.1:") for each in (url, self.endpoint))
+        return given.startswith(own)
+
     def replaces(self, own: Any) -> bool:
         """Return whether a role replaces a client's credentials. A session that the code has obtained itself stays."""
         if self.selections[-1].role is None:
@@ -132,6 +137,16 @@ class Roles:
             return True
 
 
+def with_role(environment: Mapping[str, str]) -> Mapping[str, str]:
+    """Return a child's environment with the selected role. It may have been copied before the selection or a reset."""
+    endpoint = environment.get("AWS_ENDPOINT_URL_KMS") or environment.get("AWS_ENDPOINT_URL") or ""
+    key = environment.get("AWS_ACCESS_KEY_ID")
+    for roles in list(_all_roles):
+        if roles.serves(endpoint) and key in (ROOT_KEYS["AWS_ACCESS_KEY_ID"], *roles.issued):
+            environment = {**environment, **roles.variables()}
+    return environment
+
+
 @functools.cache
 def _patch_signer(library: str, prefix: str) -> None:
     """Make a library sign as the selected roles. The patch stays, and has no effect while no role is selected."""
@@ -145,7 +160,7 @@ def _patch_signer(library: str, prefix: str) -> None:
     @functools.wraps(sign)
     def sign_as_role(signer: Any, operation_name: str, request: Any, *arguments: Any, **keywords: Any) -> Any:
         for roles in list(_all_roles):
-            applies = request.url.startswith(f"{roles.endpoint}/") and roles.replaces(signer._credentials)
+            applies = roles.serves(request.url) and roles.replaces(signer._credentials)
             if applies and (session := roles.session()):
                 credentials = static(session["AccessKeyId"], session["SecretAccessKey"], session["SessionToken"])
                 request.context.setdefault("signing", {})["request_credentials"] = credentials

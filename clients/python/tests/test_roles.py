@@ -41,9 +41,10 @@ def child(**settings):
 
 WAYS = """
 def test_as_role(keyrum_cluster):
-    own = keyrum_cluster.client("sts")
+    own, copied = keyrum_cluster.client("sts"), {**os.environ, **keyrum_cluster.environment}
+    by_name = boto3.client("sts", endpoint_url=keyrum_cluster.endpoint.replace("127.0.0.1", "localhost"))
     with keyrum_cluster.as_role("app"):
-        assert callers(own) == {"app"}
+        assert {child(env=copied), *callers(own, by_name)} == {"app"}
         with keyrum_cluster.as_role(None):
             assert callers(own) == {"root"}
         keyrum_cluster.reset()

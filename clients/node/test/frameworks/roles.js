@@ -22,7 +22,7 @@ function roles(useCluster, { describe, test, afterEach }) {
   const expectCaller = async (name, ...more) => {
     for (const kms of [imported, new KMS(), ...more]) assert.equal(await callerOf(kms), name);
   };
-  const inChild = (variable) => String(execFileSync('sh', ['-c', `printf %s "$${variable}"`]));
+  const inChild = (variable, env) => String(execFileSync('sh', ['-c', `printf %s "$${variable}"`], { env }));
   const withVariables = async (variables, body) => {
     const original = { ...process.env };
     Object.assign(process.env, variables);
@@ -36,7 +36,9 @@ function roles(useCluster, { describe, test, afterEach }) {
 
     // Catches a client or a child process that stays root, or loses the role in a reset.
     test('asRole', async () => {
-      const own = [cluster.client(KMS), new KMS({ profile: 'keys' })];
+      const endpoint = cluster.endpoint.replace('127.0.0.1', 'localhost');
+      const own = [cluster.client(KMS), new KMS({ profile: 'keys' }), new KMS({ endpoint })];
+      const copied = { ...process.env };
       await assert.rejects(cluster.asRole('typo'), /typo does not exist/);
       await expectCaller('root', ...own);
       await cluster.asRole('app');
@@ -44,6 +46,7 @@ function roles(useCluster, { describe, test, afterEach }) {
       await cluster.reset();
       await expectCaller('app', ...own);
       assert.equal(inChild('AWS_ACCESS_KEY_ID'), (await cluster.calls())[0].accessKey);
+      assert.equal(inChild('AWS_ACCESS_KEY_ID', copied), inChild('AWS_ACCESS_KEY_ID'));
     });
 
     // Catches a role that outlives its test, and a client that keeps the keys of an earlier test.
