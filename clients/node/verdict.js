@@ -22,6 +22,9 @@ const TEXT_LENGTH_MIN = 4;
 /** The messages with which the assertion libraries report a rejection that the test did not expect. */
 const REJECTION = /promise rejected|\.rejects\.|to throw error|unwanted (rejection|exception)/;
 
+/** The files that the test runners take as tests by default. */
+const TEST_FILE = /[._-](test|spec)\.[cm]?[jt]sx?$|\/(test|__tests__)\/[^/]+$/;
+
 /**
  * @param {any} failure
  * @param {FailedCall[]} calls The failed calls of the test, oldest first.
@@ -84,7 +87,7 @@ function hasRaised(call, failure) {
  */
 function isBelowSameCall({ stacks }, stack) {
   const outermost = stack.at(-1);
-  if (!outermost) return false;
+  if (!outermost || hasHelperContinued(stacks.flat(), stack)) return false;
   if (stacks.some((frames) => frames.at(-1)?.position === outermost.position)) return true;
   // A test that returns the application's promise is missing from the stack, which then ends in the application.
   const [name, testFile] = [outermost.name.split('.').at(-1), stacks[0].at(-1)?.file];
@@ -97,13 +100,27 @@ function isBelowSameCall({ stacks }, stack) {
 }
 
 /**
- * Returns whether an assertion has compared the HTTP status of an error with one of success.
+ * Returns whether a helper or callback in the test's file has got past its call into the application. They cannot be
+ * told from an application that shares the file.
+ * @param {Frame[]} callers The frames of the failed call.
+ * @param {Frame[]} stack
+ */
+function hasHelperContinued(callers, stack) {
+  const file = stack.at(-1)?.file ?? '';
+  const inner = callers.find((frame) => !frame.file.includes('/node_modules/'));
+  if (!TEST_FILE.test(file) || inner?.file === file) return false;
+  return stack.some((frame) => frame.file === file && !callers.some(({ position }) => position === frame.position));
+}
+
+/**
+ * Returns whether an assertion has compared the HTTP status of an error with one of success. 404 and 410 do not count,
+ * because they report missing data, which the application may have lost.
  * @param {any} failure
  */
 function isErrorStatus(failure) {
   const { actual, expected } = failure?.matcherResult ?? failure ?? {};
   const values = [actual, expected].filter((value) => ['number', 'string'].includes(typeof value));
-  return isAssertion(failure) && /^2\d\d [45]\d\d$/.test(values.sort().join(' '));
+  return isAssertion(failure) && /^2\d\d (?!404|410)[45]\d\d$/.test(values.sort().join(' '));
 }
 
 /**

@@ -8,8 +8,11 @@ const http = require('node:http');
 const path = require('node:path');
 const { text } = require('node:stream/consumers');
 const { test } = require('node:test');
+const vm = require('node:vm');
 
+const { failedCalls, recordFailure } = require('../failed-calls.js');
 const { findProgram } = require('../index.js');
+const { judge } = require('../verdict.js');
 const { STACK, isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 const { FRAMEWORKS, ROOT, run } = require('./runners.js');
 
@@ -54,6 +57,23 @@ for (const [framework, args] of Object.entries(FRAMEWORKS)) {
     assert.deepEqual(wrong, []);
   });
 }
+
+// Catches lost data that counts as safe, because the test looks for it in a helper or a callback.
+test("an error in a test's helper is not the application's", async () => {
+  const call = () => Promise.reject(Object.assign(new Error('down'), { $metadata: {} }));
+  for (const [handler, kind] of Object.entries({ 'return []': 'unclear', 'throw new Error()': 'safe' })) {
+    const source = `async (record, call) => { try { await record({}, call()); } catch { ${handler}; } }`;
+    const save = vm.runInThisContext(source, { filename: '/app.js' });
+    const helper = async () => assert.ok((await save(recordFailure, call))[0].length);
+    let failure;
+    try {
+      await helper();
+    } catch (error) {
+      failure = error;
+    }
+    assert.equal(judge(failure, failedCalls.splice(0), false), kind);
+  }
+});
 
 // Catches a report that the explorer rejects or misreads.
 for (const [VERDICTS, status] of Object.entries({

@@ -28,13 +28,13 @@ CLIENT_PACKAGES = ("aiobotocore", "botocore", "urllib")
 class FailedCall:
     """A call that raised an error.
 
-    `frames` lie between the client and the test. `is_direct` is false for a call in another thread or task.
+    `frames` lie between the client and the test. `is_in_test_thread` is false if the test was not on the stack.
     `test_line` is the line that the test was executing, unless it was suspended.
     """
 
     error: BaseException
     test_line: int | None
-    is_direct: bool = False
+    is_in_test_thread: bool = False
     frames: list[FrameType] = field(default_factory=list)
     plaintexts: list[bytes] = field(default_factory=list)
 
@@ -50,7 +50,26 @@ class FailedCall:
         callers = {*self.frames, *frames_of(self.error)}
         # The members of an exception group have no frame of the test.
         frames = frames_from(test, error)[1:] or frames_of(error)[-1:]
-        return error is self.error or any(frame in callers and frame.f_code is not test for frame in frames)
+        below_test = itertools.takewhile(lambda frame: not self._is_test_code(frame, test), reversed(frames))
+        return error is self.error or any(frame in callers for frame in below_test)
+
+    def is_direct(self, failures: list[BaseException], test: CodeType | None) -> bool:
+        """Return whether the call was in the same thread and task as the test code that has failed."""
+        for frame in self.frames:
+            if package(frame) == "asyncio":
+                return False
+            if self._is_test_code(frame, test) and any(frame in frames_of(failure) for failure in failures):
+                break
+        return self.is_in_test_thread
+
+    def _is_test_code(self, frame: FrameType, test: CodeType | None) -> bool:
+        """Return whether a frame is the test's, or that of a helper which the call's error has not reached."""
+        code, reached = frame.f_code, frames_of(self.error)
+        if test is None or code is test or frame in reached or code.co_filename != test.co_filename:
+            return code is test
+        # If the application shares the test's file, only a function inside the test is known to be a helper.
+        handler = (reached[0].f_code if reached else test).co_filename
+        return _contains(test, code) or (handler != test.co_filename and "site-packages" not in handler)
 
 
 @contextlib.contextmanager
@@ -120,6 +139,10 @@ def texts(value: object, depth: int = 3) -> list[bytes]:
     return []
 
 
+def _contains(outer: CodeType, code: CodeType) -> bool:
+    return any(inner is code or _contains(inner, code) for inner in outer.co_consts if isinstance(inner, CodeType))
+
+
 def _error_types() -> list[type[BaseException]]:
     if not importlib.util.find_spec("botocore"):
         return [urllib.error.HTTPError]
@@ -133,8 +156,8 @@ def _describe(error: BaseException, test: CodeType | None) -> FailedCall:
     running = (entry for top in sys._current_frames().values() for entry in traceback.walk_stack(top))
     call = FailedCall(error, next((line for frame, line in running if frame.f_code is test), None))
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
-        call.is_direct = frame.f_code is test
-        if call.is_direct:
+        call.is_in_test_thread = frame.f_code is test
+        if call.is_in_test_thread:
             break
         if package(frame) in CLIENT_PACKAGES:
             parameters = frame.f_locals.get("api_params")

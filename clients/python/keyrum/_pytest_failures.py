@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any, TypeVar
+from unittest import mock
 
 import pytest
 
@@ -58,6 +60,19 @@ def _is_undecided(result: object) -> bool:
     return isinstance(result, (Iterator, AsyncIterator)) or inspect.isawaitable(result)
 
 
+@contextlib.contextmanager
+def _record_expected_errors(errors: list[BaseException]) -> Iterator[None]:
+    """Record the errors that `pytest.raises` blocks catch."""
+    fill = pytest.ExceptionInfo.fill_unfilled
+
+    def record(info: Any, caught: Any) -> None:
+        errors.append(caught[1])
+        fill(info, caught)
+
+    with mock.patch.object(pytest.ExceptionInfo, "fill_unfilled", record):
+        yield
+
+
 class ReportFailures:
     """A plugin that collects the evidence of each test, and reports what its failure means."""
 
@@ -74,7 +89,10 @@ class ReportFailures:
         self._evidence.test = getattr(inspect.unwrap(getattr(item, "function", id)), "__code__", None)
         notify_explorer("test", {"event": "start"})
         evidence = self._evidence
-        with record_failed_calls(evidence.recorded, evidence.test), record_child_starts(evidence.child_starts_ms):
+        with contextlib.ExitStack() as recorders:
+            recorders.enter_context(record_failed_calls(evidence.recorded, evidence.test))
+            recorders.enter_context(record_child_starts(evidence.child_starts_ms))
+            recorders.enter_context(_record_expected_errors(evidence.expected))
             yield
         notify_explorer("test", {"event": "end", "name": item.nodeid, "invariants": vars(item).get(INVARIANTS, 0)})
 
@@ -92,6 +110,8 @@ class ReportFailures:
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
         """Report a failure. A fixture's teardown can have assertions too."""
         report = (yield).get_result()
+        if call.when == "call" and report.passed and self._evidence.has_expected_every_error():
+            notify_explorer("failure", {"kind": "safe"})
         if call.when == "setup" or not report.failed or VIOLATED in vars(item):
             return
         is_teardown = call.when == "teardown"

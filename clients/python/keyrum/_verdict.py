@@ -29,6 +29,9 @@ Kind = Literal["violation", "safe", "later-error", "child-failed", "error-status
 # A shorter text occurs in other data by chance.
 TEXT_LENGTH_MIN = 4
 
+# These HTTP statuses report missing data, which the application may have lost.
+MISSING_STATUSES = (404, 410)
+
 
 @dataclass
 class Evidence:
@@ -36,6 +39,7 @@ class Evidence:
 
     test: CodeType | None = None
     recorded: list[FailedCall] = field(default_factory=list)
+    expected: list[BaseException] = field(default_factory=list)
     child_starts_ms: list[int] = field(default_factory=list)
     comparisons: list[tuple[str, Any, Any]] = field(default_factory=list)
 
@@ -50,6 +54,11 @@ class Evidence:
             # A fault that also fails a cleanup says nothing about the test.
             return {"unclear" for failure in failures if not self._is_kms_error(failure)}
         return {self._kind(failure, failures) for failure in failures}
+
+    def has_expected_every_error(self) -> bool:
+        """Return whether calls have failed, and the error of each has reached a `pytest.raises` block."""
+        reached = [any(call.has_raised(error, self.test) for error in self.expected) for call in self._calls]
+        return bool(reached) and all(reached)
 
     @property
     def _calls(self) -> list[FailedCall]:
@@ -82,7 +91,7 @@ class Evidence:
             return not self._expects_other_error()
         entries = [entry for failure in failures for entry in traceback.walk_tb(failure.__traceback__)]
         lines = [line for frame, line in entries if frame.f_code is self.test]
-        return first.is_direct or first.test_line not in (None, *lines)
+        return first.is_direct(failures, self.test) or first.test_line not in (None, *lines)
 
     def _expects_other_error(self) -> bool:
         """Return whether the test has caught a KMS error, and compared its code or message."""
@@ -96,7 +105,8 @@ class Evidence:
         # unittest reports its operands only in the message.
         if quoted := re.match(r"(\d{3}) != (\d{3})\b", str(failure)):
             values = [int(value) for value in quoted.groups()]
-        return sorted(value // 100 for value in values if isinstance(value, int)) in ([2, 4], [2, 5])
+        statuses = [value for value in values if isinstance(value, int) and value not in MISSING_STATUSES]
+        return sorted(status // 100 for status in statuses) in ([2, 4], [2, 5])
 
     def _failures(self, error: BaseException) -> Iterator[BaseException]:
         """Yield an error or the members of its group, and the earlier errors in the test that these have replaced."""

@@ -163,6 +163,28 @@ def test_inconclusive_not_in(unrelated): unittest.TestCase().assertNotIn(CARD, s
 def test_inconclusive_discarded():
     save(CARD)
     assert len(rows) == 1
+def test_inconclusive_not_found(unrelated):
+    save(CARD)
+    assert (200 if rows else 404) == 200
+def test_inconclusive_nested():
+    async def main():
+        save(CARD)
+        assert rows[0] != CARD
+    asyncio.run(main())
+def test_inconclusive_nested_round_trip():
+    async def main(): KMS.decrypt(CiphertextBlob=store(CARD) + encrypt(CARD))
+    asyncio.run(main())
+def test_passed_nested():
+    async def task(): strict(CARD)
+    async def slow():
+        try: strict(CARD)
+        finally: await asyncio.sleep(60)
+    async def main(): await asyncio.gather(slow(), task())
+    asyncio.run(main())
+def scenario():
+    import other_file
+    assert other_file.attempt(encrypt, CARD)[0]
+def test_inconclusive_helper(): scenario()
 def test_inconclusive_name(): assert "alice" not in greet("alice")
 def test_inconclusive_kept_argument(): assert envelope({"card": CARD}) != b"plain:" + CARD
 """
@@ -181,6 +203,8 @@ def pytest_configure(config):
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol(item):
     reports = []
+    # Even with --tb=no, pytest would parse the whole file for each failure.
+    item.repr_failure = str
     _pytest_failures.notify_explorer = lambda route, body=None: reports.append(body or {})
     yield
     kinds = {report["kind"] for report in reports if "kind" in report}
@@ -274,7 +298,8 @@ def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:
 
 def test_only_a_certain_outcome_is_safe_or_harm(pytester: pytest.Pytester) -> None:
     """Catches a leak that a cleanup or an unrelated invariant hides, and harm in a test that only expects success."""
-    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES + MORE_FAILURES)
+    other_file = "def attempt(call, value):\n    try: return [call(value)]\n    except Exception: return []"
+    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES + MORE_FAILURES, other_file=other_file)
     result = pytester.runpytest_subprocess("--tb=no")
     assert "passed" not in result.parseoutcomes()
     verdicts = json.loads((pytester.path / "verdicts.json").read_text())
@@ -304,7 +329,11 @@ def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester)
 
 def test_the_verdict_does_not_depend_on_the_spelling(pytester: pytest.Pytester) -> None:
     """Catches an added assertion that turns harm into a pass, and harm in a correct program."""
-    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=TABLE)
+    # No test of the table changes a key, so none needs a reset.
+    files = {"conftest": RECORD_VERDICTS.replace("autouse=True", "autouse=True, scope='module'"), "test_app": TABLE}
+    pytester.makepyfile(
+        **{name: text.replace("keyrum_cluster", "keyrum_module_cluster") for name, text in files.items()}
+    )
     pytester.runpytest_subprocess("--tb=no")
     verdicts = json.loads((pytester.path / "verdicts.json").read_text())
     assert len(verdicts) == TABLE.count("def test_")
@@ -313,6 +342,16 @@ def test_the_verdict_does_not_depend_on_the_spelling(pytester: pytest.Pytester) 
             assert verdict != "passed", name
         else:
             assert verdict == ("inconclusive" if "responds_undeclared" in name else "passed"), name
+
+
+def test_an_expected_error_is_not_a_swallowed_one(pytester: pytest.Pytester) -> None:
+    """Catches harm in a test that passes because `pytest.raises` has caught the application's exception."""
+    expects = "    with pytest.raises(RuntimeError): strict(CARD)\n"
+    tests = f"def test_correct():\n{expects}def test_buggy():\n{expects}    save(CARD)"
+    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES.partition("def test_")[0] + tests)
+    pytester.runpytest_subprocess().assert_outcomes(passed=2)
+    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
+    assert verdicts == {"test_correct": "passed", "test_buggy": "failed"}
 
 
 def test_the_example_of_the_readme_passes_every_fault(pytester: pytest.Pytester) -> None:

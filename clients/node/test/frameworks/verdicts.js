@@ -38,6 +38,7 @@ const PROGRAMS = {
 const SPELLINGS = {
   none: () => {},
   count: (rows) => assert.equal(rows.length, 1),
+  notFound: (rows) => assert.equal(rows.length ? 200 : 404, 200),
   truthy: (rows) => assert.ok(rows.length),
   notEmpty: (rows) => assert.notDeepEqual(rows, []),
   negation: (rows) => assert.ok(!rows.includes(CARD)),
