@@ -89,6 +89,9 @@ pub(crate) fn receive_update(
         if !must_resend {
             return Vec::new();
         }
+        if state.has(Feature::AtomicIdentities) {
+            return vec![Event::IdentitiesShared { with: from.clone() }];
+        }
         return Vec::from_iter(reshare_if_any_tombstones(state, from.clone()));
     }
     if is_known(state, update) {
@@ -163,6 +166,15 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         Event::IdentitiesShared { with: subscriber } => share(state, subscriber),
         Event::IdentityReplicated { from, update } => apply_update(state, from, update),
         other => unreachable!("not an event of an identity: {other:?}"),
+    }
+}
+
+/// Requests all identities from `peer`, if that is the home Region.
+pub(crate) fn request_full_copy(state: &mut State, peer: &Region) {
+    let replication = state.identity_replication();
+    let is_home = replication.is_some_and(|replication| replication.home == *peer);
+    if is_home && state.has(Feature::AtomicIdentities) {
+        send(state, peer, &Message::Identity(Arc::new(RESEND_REQUEST)));
     }
 }
 

@@ -158,7 +158,8 @@ fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledge
         .map(|(number, message)| (number, Arc::clone(message)))
         .collect();
     let mut channel = state.channel(peer);
-    if acknowledged > channel.cursor {
+    let has_missed_messages = acknowledged > channel.cursor;
+    if has_missed_messages {
         catch_up::await_full_copy(state, peer);
     }
     channel.cursor = channel.cursor.max(acknowledged);
@@ -177,6 +178,10 @@ fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledge
         }
     }
     put_channel(state, peer, channel);
+    if has_missed_messages {
+        // The reconciliation may be interrupted before it makes the home Region resend the identities.
+        identity::request_full_copy(state, peer);
+    }
     log_loss::resolve(state, peer);
     identity::resend(state, std::slice::from_ref(peer));
 }

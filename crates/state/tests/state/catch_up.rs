@@ -87,6 +87,27 @@ fn an_older_home_region_ends_a_catch_up() {
     assert_eq!(other.records(), home.records());
 }
 
+/// Catches a rebuilt Region that stages every later change, because only its own side of the channel was resumed.
+#[test]
+fn a_catch_up_ends_after_an_interrupted_reconciliation() {
+    let mut cluster = with_backlog(FEATURE_LEVEL_SUPPORTED);
+    cluster.catch_up(OTHER);
+    cluster.lose_log(OTHER);
+    let channel = cluster.state(HOME).channel(cluster.state(OTHER).region());
+    let resume = command::ResumeChannel {
+        with: cluster.state(HOME).region().clone(),
+        received: channel.cursor,
+        acknowledged: channel.delivered,
+    };
+    assert!(cluster.apply(OTHER, resume));
+    let [home, other, ..] = &mut cluster.regions[..] else {
+        unreachable!()
+    };
+    deliver_all(other, home);
+    put_user(&mut cluster, "ada");
+    cluster.catch_up(OTHER);
+}
+
 /// Catches a staged secret that a domain key rotation overlooks, or that outlives its removed home Region.
 #[test]
 fn staged_secrets_are_resealed() {
