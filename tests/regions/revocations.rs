@@ -301,3 +301,18 @@ async fn a_partial_backup_records_the_log_loss() {
     wait::until_true("the comparison", wait::LONG, has_compared).await;
     restored.command(&["status", "--check"]).await;
 }
+
+/// Catches a reconciliation that mistakes a slow link for a Region that is down.
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_are_reconciled_over_a_slow_link() {
+    let mut cluster = Cluster::prepare(&ClusterSpec {
+        regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
+        test_clock: true,
+        ..ClusterSpec::one_region(1)
+    });
+    cluster.start().await;
+    let delay = ["delay", "1200ms", FIRST_REGION, SECOND_REGION];
+    let output = cluster.run_keyrum("fault", &delay).await;
+    assert!(output.status.success(), "{output:?}");
+    cluster.command(&["reconcile", SECOND_REGION]).await;
+}

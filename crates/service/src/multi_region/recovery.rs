@@ -18,6 +18,7 @@
 //! keys, but does not merge material or resolve an UpdatePrimaryRegion that was in progress.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
@@ -26,10 +27,14 @@ use keyrum_state::{
     Refusal, command,
 };
 use keyrum_types::Region;
+use tokio::time::{Instant, sleep};
 
 use crate::ServiceError;
 use crate::multi_region::Replication;
-use crate::multi_region::courier::Route;
+use crate::multi_region::courier::{BACKOFF_MIN, Route};
+
+/// For how long a probe is retried. On a slow link, the connection opens only after the first attempts have failed.
+const PROBE_RETRY_PERIOD: Duration = Duration::from_secs(20);
 
 impl Replication {
     /// Adopts another Region's message sequence numbers, so that messages can flow between the two Regions again.
@@ -140,9 +145,12 @@ impl Replication {
     ) -> Result<Receipt, ServiceError> {
         // In a probe, `after` carries the number plus one, because 0 means "do not compare".
         let probe = Delivery::probe(last_received.map_or(0, |number| number + 1));
-        let receipt = self
-            .send_delivery(&mut Route::new(region.clone()), &probe)
-            .await;
+        let (mut route, started) = (Route::new(region.clone()), Instant::now());
+        let mut receipt = self.send_delivery(&mut route, &probe).await;
+        while receipt.is_err() && started.elapsed() < PROBE_RETRY_PERIOD {
+            sleep(BACKOFF_MIN).await;
+            receipt = self.send_delivery(&mut route, &probe).await;
+        }
         receipt.map_err(|_| ServiceError::RegionUnreachable {
             region: region.clone(),
         })
