@@ -13,6 +13,7 @@ mod raft_events;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyrum_audit::MemoryTrail;
 use keyrum_consensus::{Group, Timing};
@@ -132,6 +133,8 @@ pub(crate) enum AdminAction {
     AdvanceClock { by_ms: u64 },
     /// Rotates the domain key, or destroys a version, as `keyrum domain-key` does.
     TurnDomainKey,
+    /// Completes the rotations that no hold covers, and then drops the token.
+    FinishRotations(Arc<()>),
     /// Takes a snapshot.
     Snapshot,
     /// Takes a snapshot and purges the log up to it.
@@ -281,6 +284,12 @@ impl Machine {
                     advanced
                         .map(|result| format!("{result:?}"))
                         .map_err(|error| error.to_string())
+                }
+                AdminAction::FinishRotations(_token) => {
+                    // After a failure, the leader completes them as soon as it can.
+                    let finish = service.scheduler().finish_rotations();
+                    let _ = tokio::time::timeout(Duration::from_secs(1), finish).await;
+                    continue;
                 }
                 AdminAction::TurnDomainKey => domain_key::destroy_or_rotate(service).await,
                 AdminAction::Propose(command) => {

@@ -126,7 +126,12 @@ impl Run {
     }
 
     /// Sends an action to a node, if it is running.
-    fn send_to_node(&self, location: NodeLocation, fault: Option<usize>, action: AdminAction) {
+    pub(crate) fn send_to_node(
+        &self,
+        location: NodeLocation,
+        fault: Option<usize>,
+        action: AdminAction,
+    ) {
         self.trace
             .line(&location.host(), format_args!("is to carry out {action:?}"));
         if let Some(running) = &self.machine(location).process.borrow().running {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keyrum_control::clock::{ClockMove, advance_in_steps};
@@ -14,12 +15,14 @@ use keyrum_lab::scenario::effect::node_faults;
 use keyrum_lab::scenario::{Event, FaultKind, FaultPlan, Origin};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::script::{ControlReply, ControlRequest, ControlRequests};
+use keyrum_peers::faults::Fault;
 use keyrum_types::Region;
 use serde_json::Value;
 
 use super::{Run, panic_message};
 use crate::cluster;
 use crate::harness::{Inspection, NodeView, Nodes};
+use crate::node::AdminAction;
 use crate::operator::admin;
 
 /// A script that is running.
@@ -32,6 +35,8 @@ pub(crate) struct ActiveScript {
     pub(crate) awaiting: Vec<(Event, Option<usize>, ControlReply)>,
     /// The lines that wait for a fault, such as a membership change, to take effect, each with the fault's number.
     pub(crate) completing: Vec<(usize, ControlReply)>,
+    /// The `fault heal` lines that wait until all nodes have dropped the token of [`AdminAction::FinishRotations`].
+    pub(crate) healing: Vec<(Weak<()>, ControlReply)>,
 }
 
 impl Run {
@@ -58,6 +63,12 @@ impl Run {
         {
             let _ = reply.send(Ok(number.into()));
         }
+        for (_, reply) in script
+            .healing
+            .extract_if(.., |(token, _)| token.strong_count() == 0)
+        {
+            let _ = reply.send(Ok(Value::Null));
+        }
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
                 ControlRequest::Inject(fault) => {
@@ -82,9 +93,14 @@ impl Run {
                     };
                     let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
                     self.armed.retain(|number| !to_clear.contains(number));
+                    let releases_rotations = self.keeps_rotations_pending(&to_clear);
                     to_clear
                         .into_iter()
                         .for_each(|number| self.clear_fault(number));
+                    if releases_rotations {
+                        script.healing.push((self.finish_rotations(), reply));
+                        continue;
+                    }
                     Ok(Value::Null)
                 }
                 ControlRequest::AdvanceClocks(moves) => {
@@ -118,6 +134,31 @@ impl Run {
             let _ = reply.send(result);
         }
         self.script = Some(script);
+    }
+
+    /// Returns whether one of these faults is an active `hold --pending-rotations`.
+    fn keeps_rotations_pending(&self, numbers: &[usize]) -> bool {
+        self.active_faults()
+            .filter(|(number, _)| numbers.contains(number))
+            .flat_map(|(_, injected)| node_faults(&injected.effects))
+            .any(|(_, part)| {
+                matches!(
+                    part,
+                    Fault::Hold {
+                        pending_rotations: true,
+                        ..
+                    }
+                )
+            })
+    }
+
+    /// Makes every node complete the released rotations, as a real node does before it confirms `keyrum fault heal`.
+    fn finish_rotations(&self) -> Weak<()> {
+        let token = Arc::new(());
+        for node in self.roster.all() {
+            self.send_to_node(node, None, AdminAction::FinishRotations(token.clone()));
+        }
+        Arc::downgrade(&token)
     }
 
     /// Adds a script's fault to the plan, and injects or arms it. Returns the fault's number.

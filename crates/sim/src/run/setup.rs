@@ -454,6 +454,7 @@ impl RunSetup<'_> {
             inspections: self.inspections.clone(),
             awaiting: Vec::new(),
             completing: Vec::new(),
+            healing: Vec::new(),
         })
     }
 }
