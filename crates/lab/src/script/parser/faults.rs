@@ -18,7 +18,8 @@ impl Parser<'_> {
         let (mut words, mut example, mut nodes) = (Vec::new(), Vec::<String>::new(), Vec::new());
         let written = unquoted_words(line)?;
         for text in written.iter().cloned() {
-            let is_node = text.starts_with('$')
+            let is_variable = text.starts_with('$') && !text.contains(['.', '{']);
+            let is_node = is_variable
                 || text
                     .split_once('/')
                     .is_some_and(|(region, _)| region.parse::<Region>().is_ok());
@@ -46,6 +47,10 @@ impl Parser<'_> {
                 example.push(format!("{}/{role}", self.regions[node.region]));
                 nodes.push(node.clone());
                 words.push(FaultWord::Node(node));
+            } else if text.contains('$') {
+                return Err(format!(
+                    "`{text}` has a variable, but only a node and --key can be saved values; write the value, or define it in `[values]`"
+                ));
             } else {
                 example.push(text.clone());
                 words.push(FaultWord::Text(text));
@@ -60,7 +65,9 @@ impl Parser<'_> {
                     .iter()
                     .zip(&written)
                     .fold(error, |error, (placeholder, word)| {
-                        error.replace(&format!("'{placeholder}'"), &format!("'{word}'"))
+                        error
+                            .replace(&format!("'{placeholder}'"), &format!("'{word}'"))
+                            .replace(&format!("`{placeholder}`"), &format!("`{word}`"))
                     })
             })?;
         if let (None, Some(lasts)) = (&fault.spec, fault.lasts) {
