@@ -321,20 +321,10 @@ impl Faults {
         {
             return condition.cut.push(entry.counts.clone());
         }
-        let (Fault::Cut { with, direction }
-        | Fault::Delay {
-            with, direction, ..
-        }
-        | Fault::Bandwidth {
-            with, direction, ..
-        }
-        | Fault::Lose {
-            with, direction, ..
-        }) = &entry.fault
-        else {
+        let Some((with, direction)) = entry.fault.links() else {
             return;
         };
-        let matches_direction = *direction == Direction::Both || *direction == traffic_direction;
+        let matches_direction = direction == Direction::Both || direction == traffic_direction;
         if !matches_direction || !self.is_in_scope(with, remote) {
             return;
         }
@@ -363,7 +353,13 @@ impl Faults {
                 condition.loss = 1.0 - (1.0 - condition.loss) * (1.0 - share);
                 condition.lost_by.push(counts);
             }
-            _ => {}
+            Fault::SyncFails { .. }
+            | Fault::DiskFull { .. }
+            | Fault::SlowDisk { .. }
+            | Fault::ReadFails { .. }
+            | Fault::Outage { .. }
+            | Fault::Lag
+            | Fault::Hold { .. } => {}
         }
     }
 

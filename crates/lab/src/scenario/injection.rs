@@ -352,22 +352,10 @@ fn change_links(
 ) -> Result<Vec<Effect>, String> {
     let parts = faults::node_faults(selection, nodes).map_err(|error| error.cause())?;
     let to_effect = |(node, part)| {
-        let (Fault::Cut { with, direction }
-        | Fault::Delay {
-            with, direction, ..
-        }
-        | Fault::Lose {
-            with, direction, ..
-        }
-        | Fault::Bandwidth {
-            with, direction, ..
-        }) = part
-        else {
-            return Err("this is not a network fault".to_owned());
-        };
+        let (with, direction) = Fault::links(&part).ok_or("this is not a network fault")?;
         Ok(Effect::Link(Link {
             node,
-            scope: with,
+            scope: with.clone(),
             client: None,
             direction,
             change,

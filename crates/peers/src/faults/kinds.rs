@@ -308,6 +308,29 @@ pub enum InjectFaultError {
 }
 
 impl Fault {
+    /// Returns the far ends and the direction of a network fault.
+    pub fn links(&self) -> Option<(&FaultScope, Direction)> {
+        match self {
+            Fault::Cut { with, direction }
+            | Fault::Delay {
+                with, direction, ..
+            }
+            | Fault::Lose {
+                with, direction, ..
+            }
+            | Fault::Bandwidth {
+                with, direction, ..
+            } => Some((with, *direction)),
+            Fault::SyncFails { .. }
+            | Fault::DiskFull { .. }
+            | Fault::SlowDisk { .. }
+            | Fault::ReadFails { .. }
+            | Fault::Outage { .. }
+            | Fault::Lag
+            | Fault::Hold { .. } => None,
+        }
+    }
+
     /// Fails if a setting is out of range.
     pub fn check(&self) -> Result<(), InjectFaultError> {
         let invalid = |text: &str| Err(InjectFaultError::Invalid(text.to_owned()));
