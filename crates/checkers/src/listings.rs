@@ -310,13 +310,7 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
         };
         listing.pages.push(number);
         listing.is_strong &= !super::model::is_weak(call);
-        listing.is_filtered |= match &listing.list {
-            List::Keys(_) => !call.input["ResourceOwners"].is_null(),
-            List::Aliases(_) => string_field(&call.input, "KeyId").is_some(),
-            List::Grants(_) => ["GrantId", "GranteePrincipal", "GranteeServicePrincipal"]
-                .iter()
-                .any(|filter| string_field(&call.input, filter).is_some()),
-        };
+        listing.is_filtered |= has_filter(&listing.list, call);
         let page_items = super::model::call_fields::array_field(response, items_field).iter();
         listing
             .items
@@ -337,6 +331,17 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
         }
     }
     completed
+}
+
+/// Returns whether a call requests only some items of its list.
+fn has_filter(list: &List, call: &Call) -> bool {
+    match list {
+        List::Keys(_) => !call.input["ResourceOwners"].is_null(),
+        List::Aliases(_) => string_field(&call.input, "KeyId").is_some(),
+        List::Grants(_) => ["GrantId", "GranteePrincipal", "GranteeServicePrincipal"]
+            .iter()
+            .any(|filter| string_field(&call.input, filter).is_some()),
+    }
 }
 
 /// Returns whether the latest page of a listing ended before the call `next` started.

@@ -318,16 +318,7 @@ impl Interceptor {
                 return self.execute(call).await;
             }
             Fault::ShortPage => {
-                let mut short = self.execute(call).await;
-                let complete = json_body(&short).await;
-                let decision = short.headers_mut().remove(&DECISION_HEADER);
-                short = json_response(&page::shorten(&complete));
-                short
-                    .headers_mut()
-                    .extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
-                *lock(&self.effects.complete_page) = Some(complete);
-                lock(&self.observations).has_unread_page = true;
-                return short;
+                return self.execute_with_short_page(call).await;
             }
             Fault::AliasMoved | Fault::KeyRotated | Fault::PrimaryMoved | Fault::KeyDisabled => {
                 return self.execute_with_change(call, fault).await;
@@ -349,6 +340,20 @@ impl Interceptor {
             (None, Some(response)) => response,
             (None, None) => self.execute(call).await,
         }
+    }
+
+    /// Executes a listing, and returns a shortened page of it.
+    async fn execute_with_short_page(&self, call: &ApiCall<'_>) -> HttpResponse {
+        let mut short = self.execute(call).await;
+        let complete = json_body(&short).await;
+        let decision = short.headers_mut().remove(&DECISION_HEADER);
+        short = json_response(&page::shorten(&complete));
+        short
+            .headers_mut()
+            .extend(decision.map(|value| (DECISION_HEADER.clone(), value)));
+        *lock(&self.effects.complete_page) = Some(complete);
+        lock(&self.observations).has_unread_page = true;
+        short
     }
 
     /// Executes a call, and changes its key or alias just before or after it.

@@ -12,6 +12,8 @@ pub(crate) mod log_loss;
 mod plan;
 mod view;
 
+use std::collections::BTreeSet;
+
 use keyrum_types::{Region, UnixMillis};
 
 use crate::identity::catch_up;
@@ -81,13 +83,7 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         }
         RecoveryStep::CancelDrain if state.is_removed(state.region()) => vec![Event::DrainCanceled],
         RecoveryStep::CancelDrain => Vec::new(),
-        RecoveryStep::RecordLogLoss(others) => {
-            let others = others
-                .iter()
-                .filter(|other| *other != state.region() && !state.is_removed(other));
-            let others: Vec<Region> = others.cloned().collect();
-            Vec::from_iter((!others.is_empty()).then_some(Event::LogLossRecorded { others }))
-        }
+        RecoveryStep::RecordLogLoss(others) => record_log_loss(state, others),
         RecoveryStep::MergeIdentities { from, versions } => identity::merge(state, from, versions),
         RecoveryStep::StageIdentities {
             from,
@@ -111,6 +107,15 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
                 .collect()
         }
     })
+}
+
+/// Records a log loss toward those of `others` that are still other Regions of the cluster.
+fn record_log_loss(state: &State, others: &BTreeSet<Region>) -> Vec<Event> {
+    let others = others
+        .iter()
+        .filter(|other| *other != state.region() && !state.is_removed(other));
+    let others: Vec<Region> = others.cloned().collect();
+    Vec::from_iter((!others.is_empty()).then_some(Event::LogLossRecorded { others }))
 }
 
 /// Applies a recovery event to the state.

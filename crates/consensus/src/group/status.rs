@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use keyrum_peers::TlsStatus;
 use keyrum_state::State;
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
-use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{RaftMetrics, ServerState};
 use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
 use crate::history::search::HistoryStatus;
 use crate::membership::voters::Voters;
+use crate::raft::types::TypeConfig;
 use crate::readiness::{Cause, NotReady, UNSYNCED_AGE_MAX};
+use crate::recovery::quorum_loss::last_log_id;
 
 /// A node's role in its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -241,11 +243,7 @@ impl Group {
     /// Returns this node's status. The fields that only higher layers know, such as `process`, are left empty.
     pub fn status(&self) -> NodeStatus {
         let inner = &self.inner;
-        let mut metrics = inner.raft.metrics().borrow_watched().clone();
-        metrics.current_leader = inner.leadership.votes().leader(&metrics);
-        if metrics.state == ServerState::Leader && metrics.current_leader.is_none() {
-            metrics.state = ServerState::Follower;
-        }
+        let metrics = self.current_metrics();
         let view = inner.shared.view();
         let stopped = inner.shutdown.stop_reason();
         let role = role_of(metrics.state, stopped.is_some());
@@ -272,9 +270,7 @@ impl Group {
             leader: metrics.current_leader,
             last_log: metrics.last_log_index,
             last_log_leader: {
-                let last = crate::recovery::quorum_loss::last_log_id(&inner.store)
-                    .ok()
-                    .flatten();
+                let last = last_log_id(&inner.store).ok().flatten();
                 last.map(|id| (id.leader_id.term, id.leader_id.node_id))
             },
             committed: metrics.local_committed.map(|id| id.index),
@@ -314,6 +310,16 @@ impl Group {
             stopped,
             mutations_stopped: inner.proposer.suspension(),
         }
+    }
+
+    /// Returns openraft's metrics, with the leader and the role that follow from this node's latest vote.
+    fn current_metrics(&self) -> RaftMetrics<TypeConfig> {
+        let mut metrics = self.inner.raft.metrics().borrow_watched().clone();
+        metrics.current_leader = self.inner.leadership.votes().leader(&metrics);
+        if metrics.state == ServerState::Leader && metrics.current_leader.is_none() {
+            metrics.state = ServerState::Follower;
+        }
+        metrics
     }
 }
 

@@ -435,19 +435,20 @@ impl Fault {
             Fault::Hold {
                 key,
                 pending_rotations,
-            } => {
-                let rotations = if *pending_rotations {
-                    " and pending rotations"
-                } else {
-                    ""
-                };
-                let of_key = key
-                    .as_ref()
-                    .map(|key| format!(" of key {}", key.id))
-                    .unwrap_or_default();
-                format!("hold: transient states{rotations}{of_key} do not end")
-            }
+            } => Self::describe_hold(key.as_ref(), *pending_rotations),
         }
+    }
+
+    fn describe_hold(key: Option<&HeldKey>, pending_rotations: bool) -> String {
+        let rotations = if pending_rotations {
+            " and pending rotations"
+        } else {
+            ""
+        };
+        let of_key = key
+            .map(|key| format!(" of key {}", key.id))
+            .unwrap_or_default();
+        format!("hold: transient states{rotations}{of_key} do not end")
     }
 }
 

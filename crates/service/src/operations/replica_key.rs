@@ -134,13 +134,24 @@ impl Service {
         let (index, events) = proposed
             .await
             .unwrap_or(Err(ServiceError::OutcomeUnknown))?;
+        self.wait_for_replica(to, index, deadline).await?;
+        self.describe_new_replica(key, to, &events, description, input.tags)
+    }
+
+    /// Waits until the Region `to` has received the replica that the entry at `index` created.
+    async fn wait_for_replica(
+        &self,
+        to: &Region,
+        index: LogIndex,
+        deadline: Instant,
+    ) -> Result<(), ServiceError> {
         let arrived = timeout_at(deadline, self.replication().wait_until_received(to, index)).await;
         // The `hold_transient` setting delays messages to prolong the Creating state, possibly for longer than any
         // request would wait. With that setting, a timeout is not an error.
         if self.faults().hold().duration.is_zero() {
             arrived.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         }
-        self.describe_new_replica(key, to, &events, description, input.tags)
+        Ok(())
     }
 
     /// Builds the response to ReplicateKey from its events and the primary key, because the replica is stored in the

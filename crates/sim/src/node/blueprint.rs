@@ -108,13 +108,7 @@ impl Machine {
                 ..Settings::default()
             },
             audit: Some(AuditTarget::Memory(self.audit.borrow().clone())),
-            endpoint: EndpointSettings {
-                default_account: account(),
-                consistency: ReadMode::Linearizable,
-                weakest_read_mode: ReadMode::Eventual,
-                is_test_cluster: true,
-                credentials: AcceptedCredentials::Any,
-            },
+            endpoint: Self::endpoint_settings(),
             console: None,
             api: (
                 listen_on(API_PORT),
@@ -128,6 +122,16 @@ impl Machine {
             host_routes: None,
             ports: Vec::new(),
         })
+    }
+
+    fn endpoint_settings() -> EndpointSettings {
+        EndpointSettings {
+            default_account: account(),
+            consistency: ReadMode::Linearizable,
+            weakest_read_mode: ReadMode::Eventual,
+            is_test_cluster: true,
+            credentials: AcceptedCredentials::Any,
+        }
     }
 
     /// Returns the clock, entropy, network, disk latency and switches for one start of the node's process.

@@ -74,23 +74,25 @@ impl Parser<'_> {
             parse_script_duration(&compact_duration(lasts))?;
         }
         self.fault_kinds.insert(fault.kind);
-        // Each execution of this line adds a node, whose ID later lines may use. The number of executions is the
-        // product of the counts of the enclosing blocks, and is unlimited if a block has no count.
         if fault.kind.adds_node() {
-            let block_counts = self
-                .blocks
-                .iter()
-                .map(|block| block.count.unwrap_or(u64::MAX));
-            let executions = block_counts.fold(1, u64::saturating_mul);
-            // Without a target, the fault applies to the first Region.
-            let region = fault
-                .region
-                .as_ref()
-                .map_or(Ok(0), |name| self.region_index(name))?;
-            let highest_node_id = &mut self.highest_node_ids[region];
-            *highest_node_id = highest_node_id.saturating_add(executions);
+            self.allow_added_nodes(fault.region.as_deref())?;
         }
         Ok(Action::Fault(Box::new(fault), words))
+    }
+
+    /// Lets later lines use the ID of the node that each execution of this line adds. The number of executions is the
+    /// product of the counts of the enclosing blocks, and is unlimited if a block has no count.
+    fn allow_added_nodes(&mut self, region: Option<&str>) -> Result<(), String> {
+        let block_counts = self
+            .blocks
+            .iter()
+            .map(|block| block.count.unwrap_or(u64::MAX));
+        let executions = block_counts.fold(1, u64::saturating_mul);
+        // Without a target, the fault applies to the first Region.
+        let region = region.map_or(Ok(0), |name| self.region_index(name))?;
+        let highest_node_id = &mut self.highest_node_ids[region];
+        *highest_node_id = highest_node_id.saturating_add(executions);
+        Ok(())
     }
 }
 
