@@ -29,11 +29,12 @@ class FailedCall:
     """A call that raised an error.
 
     `frames` lie between the client and the test. `is_in_test_thread` is false if the test was not on the stack.
-    `test_line` is the line that the test was executing, unless it was suspended.
+    `test_line` is the line that the test was executing, unless it was suspended. `lines` has that of every frame.
     """
 
     error: BaseException
     test_line: int | None
+    lines: dict[FrameType, int]
     is_in_test_thread: bool = False
     frames: list[FrameType] = field(default_factory=list)
     plaintexts: list[bytes] = field(default_factory=list)
@@ -153,8 +154,8 @@ def _error_types() -> list[type[BaseException]]:
 
 def _describe(error: BaseException, test: CodeType | None) -> FailedCall:
     """Describe the call that is creating `error`, from the current stacks."""
-    running = (entry for top in sys._current_frames().values() for entry in traceback.walk_stack(top))
-    call = FailedCall(error, next((line for frame, line in running if frame.f_code is test), None))
+    running = dict(entry for top in sys._current_frames().values() for entry in traceback.walk_stack(top))
+    call = FailedCall(error, next((line for frame, line in running.items() if frame.f_code is test), None), running)
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         call.is_in_test_thread = frame.f_code is test
         if call.is_in_test_thread:

@@ -1,4 +1,4 @@
-"""Decide what a test's failure under a fault means, from the errors and values of the run. No source code is read.
+"""Decide what a test's failure under a fault means, from the errors and values of the run.
 
 1. It is harm if an assertion has found the plaintext of a failed call.
 2. It is safe if the error reached the test, as itself or as the application's own exception.
@@ -10,7 +10,6 @@ The explorer decides the kinds for which it needs the calls or the invariants: `
 
 from __future__ import annotations
 
-import re
 import subprocess
 import traceback
 import urllib.error
@@ -23,14 +22,12 @@ import pytest
 
 from ._attach import ACCEPTABLE
 from ._failed_calls import FailedCall, error_code, frames_from, frames_of, package, texts
+from ._responses import compares_error_status, expects_ok
 
 Kind = Literal["violation", "safe", "later-error", "child-failed", "error-status", "unclear"]
 
 # A shorter text occurs in other data by chance.
 TEXT_LENGTH_MIN = 4
-
-# These HTTP statuses report missing data, which the application may have lost.
-MISSING_STATUSES = (404, 410)
 
 
 @dataclass
@@ -100,13 +97,9 @@ class Evidence:
         return any(isinstance(value, str) and value in known for _, *pair in self.comparisons[-1:] for value in pair)
 
     def _is_error_status(self, failure: BaseException) -> bool:
-        """Return whether an assertion has compared the HTTP status of an error with one of success."""
+        """Return whether an assertion has only rejected an error response."""
         values = [value for op, *pair in self.comparisons[-1:] if op == "==" for value in pair]
-        # unittest reports its operands only in the message.
-        if quoted := re.match(r"(\d{3}) != (\d{3})\b", str(failure)):
-            values = [int(value) for value in quoted.groups()]
-        statuses = [value for value in values if isinstance(value, int) and value not in MISSING_STATUSES]
-        return sorted(status // 100 for status in statuses) in ([2, 4], [2, 5])
+        return compares_error_status(failure, values) or expects_ok(failure, self._calls)
 
     def _failures(self, error: BaseException) -> Iterator[BaseException]:
         """Yield an error or the members of its group, and the earlier errors in the test that these have replaced."""

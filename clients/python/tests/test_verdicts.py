@@ -344,6 +344,47 @@ def test_the_verdict_does_not_depend_on_the_spelling(pytester: pytest.Pytester) 
             assert verdict == ("inconclusive" if "responds_undeclared" in name else "passed"), name
 
 
+OK_ASSERTIONS = """
+from types import SimpleNamespace as Result
+def respond(): return Result(ok=handle(CARD)["status"] == 200)
+def verify(_=None, **more): return Result(ok=bool(rows), **more)
+
+def test_passed_variable(unrelated):
+    response = respond()
+    assert response.ok, "failed"
+def test_passed_call(unrelated): assert respond().ok
+def test_passed_unittest(unrelated): unittest.TestCase().assertTrue(respond().ok)
+def test_passed_status(unrelated):
+    status = handle(CARD)["status"]
+    assert verify(status_code=status).ok
+def test_inconclusive_no_invariant(): assert respond().ok
+def test_inconclusive_report(unrelated):
+    result = save(CARD)
+    result = verify()
+    assert result.ok
+def test_inconclusive_later_call(unrelated):
+    save(CARD)
+    assert verify().ok
+def test_inconclusive_argument(unrelated): assert verify(save(CARD)).ok
+def test_inconclusive_not_found(unrelated):
+    response = (lambda: verify(save(CARD), status=404))()
+    assert response.ok
+"""
+
+
+def expect_named_verdicts(pytester: pytest.Pytester, tests: str, outcome: str) -> None:
+    """Run tests under a disabled key, and compare each verdict with the one in the test's name."""
+    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES.partition("def test_")[0] + tests)
+    assert pytester.runpytest_subprocess("--tb=no").parseoutcomes()[outcome] == tests.count("def test_")
+    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
+    assert verdicts == {name: name.split("_")[1] for name in re.findall(r"def (test_\w+)", tests)}
+
+
+def test_an_invariant_accepts_a_response_that_is_not_ok(pytester: pytest.Pytester) -> None:
+    """Catches an unclear `assert response.ok`, and a check of the data that passes for one."""
+    expect_named_verdicts(pytester, OK_ASSERTIONS, "failed")
+
+
 def test_an_expected_error_is_not_a_swallowed_one(pytester: pytest.Pytester) -> None:
     """Catches harm in a test that passes because `pytest.raises` has caught the application's exception."""
     expects = "    with pytest.raises(RuntimeError): strict(CARD)\n"
