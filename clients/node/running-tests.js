@@ -8,7 +8,8 @@ const { latestChild } = require('./children.js');
 const { hasStatus, request } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
 const { failedCalls } = require('./failed-calls.js');
-const { judge } = require('./verdict.js');
+const { watchRejections } = require('./rejections.js');
+const { hasRaised, judge } = require('./verdict.js');
 
 /**
  * A framework's view of a test. `errors` is missing if the framework does not expose them.
@@ -17,6 +18,9 @@ const { judge } = require('./verdict.js');
 
 /** The property that marks an error from `mayFail`. It is enumerable, because Vitest reports only a copy. */
 const ACCEPTABLE = 'keyrumMayFail';
+
+/** The failed calls whose error has reached a test. */
+const reached = new WeakSet();
 
 /** The running tests of one cluster. */
 class RunningTests {
@@ -56,17 +60,20 @@ class RunningTests {
     this.#running.push(test);
     if (errors) await this.#notify('test', { event: 'start' });
     if (this.#running[0] === test) this.#startedAt = performance.now();
+    const stopWatching = errors && this.#explorer() ? watchRejections(markReached) : undefined;
     return async () => {
+      stopWatching?.();
       this.#running = this.#running.filter((other) => other !== test);
       if (errors && this.#explorer()) {
         await this.#notify('test', { event: 'end', name, invariants: test.invariants.length });
-        // The test may have caught the acceptable error, and passed.
-        if (this.#acceptedCount > acceptedCount) await this.#notify('failure', { kind: 'safe' });
-        const failures = [...errors()];
+        const [failures, calls] = [[...errors()], failedCalls.slice(firstCall)];
+        // The test may have caught every error, or an acceptable one, and passed.
+        const hasCaught = failures.length === 0 && calls.length > 0 && calls.every((call) => reached.has(call));
+        if (hasCaught || this.#acceptedCount > acceptedCount) await this.#notify('failure', { kind: 'safe' });
         // A child whose start was not seen counts as started after all calls.
         const childAt = latestChild.startedAt > this.#startedAt ? latestChild.startedAt : performance.now();
         for (const failure of failures) {
-          const kind = judge(failure, failedCalls.slice(firstCall), Boolean(failure?.[ACCEPTABLE]));
+          const kind = judge(failure, calls, Boolean(failure?.[ACCEPTABLE]));
           await this.#notify('failure', {
             kind,
             ...(kind === 'violation' && { invariant: `an assertion in ${name}` }),
@@ -149,6 +156,14 @@ class RunningTests {
       if (![undefined, 'safe', 'unclear'].includes(body?.kind)) await this.#notify(route, { kind: 'unclear' });
     });
   }
+}
+
+/** Returns a function that marks the calls from now on which have raised an error. */
+function markReached() {
+  const first = failedCalls.length;
+  return (/** @type {unknown} */ error) => {
+    for (const call of failedCalls.slice(first)) if (hasRaised(call, error)) reached.add(call);
+  };
 }
 
 /**

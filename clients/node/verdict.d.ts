@@ -1,4 +1,10 @@
 /**
+ * Returns whether a failure is a call's error, or came out of a function below the test that had made the call.
+ * @param {FailedCall} call
+ * @param {any} failure
+ */
+export function hasRaised(call: FailedCall, failure: any): boolean;
+/**
  * @param {any} failure
  * @param {FailedCall[]} calls The failed calls of the test, oldest first.
  * @param {boolean} isAccepted Whether the failure came from `mayFail`.

@@ -138,4 +138,4 @@ function findsPlaintext(failure, { plaintext }) {
   return negations.some((start) => messageOf(failure).includes(`${start}${plaintext}${start.at(-1)}`));
 }
 
-module.exports = { judge };
+module.exports = { hasRaised, judge };

@@ -83,6 +83,7 @@ for (const [VERDICTS, status] of Object.entries({
   'buggyLeaks violates': 1,
   'buggy child': 3,
   'correct child': 0,
+  'correctWraps and correctWraps caught': 0,
   'correctResponds block count': 0,
   'correctResponds invariant count': 0,
   'correctResponds undeclared count': 3,
@@ -91,7 +92,7 @@ for (const [VERDICTS, status] of Object.entries({
     const explore = ['lab', 'explore', '--seed-file', STACK, '--fault=outage', '--'];
     const explored = await run(findProgram(), [...explore, process.execPath, 'test/frameworks/node.js'], { VERDICTS });
     assert.equal(explored.status, status, explored.output);
-    assert.match(explored.output, /\d (safe|no failover|HARM|unclear)/);
+    assert.match(explored.output, VERDICTS.endsWith('caught') ? /: 2 ok/ : /\d (safe|no failover|HARM|unclear)/);
   });
 }
 

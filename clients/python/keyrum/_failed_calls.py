@@ -8,6 +8,7 @@ import importlib.util
 import inspect
 import itertools
 import sys
+import threading
 import time
 import traceback
 import urllib.error
@@ -15,6 +16,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from subprocess import Popen
 from types import CodeType, FrameType
+from typing import Any
 from unittest import mock
 
 # The error codes of the faults under which a test may fail. KMS's codes have the suffix `Exception`, unlike STS's.
@@ -36,6 +38,7 @@ class FailedCall:
     test_line: int | None
     lines: dict[FrameType, int]
     is_in_test_thread: bool = False
+    has_reached_test: bool = False
     frames: list[FrameType] = field(default_factory=list)
     plaintexts: list[bytes] = field(default_factory=list)
 
@@ -76,6 +79,23 @@ class FailedCall:
 @contextlib.contextmanager
 def record_failed_calls(calls: list[FailedCall], test: CodeType | None) -> Iterator[None]:
     """Record each error when a client creates it, because the code under test may catch it."""
+    thread = threading.current_thread()
+
+    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+        if event == "exception":
+            # This cannot wait, because `assertRaises` removes the traceback.
+            error = argument[1].with_traceback(argument[2])
+            for call in calls:
+                call.has_reached_test |= call.has_raised(error, test)
+        return trace if frame.f_code is test else None
+
+    def watch_test(call: FailedCall) -> None:
+        # Only tracing sees the exceptions that the test catches. It is slow, so it starts at the first failure.
+        if threading.current_thread() is thread and test and sys.gettrace() is None:
+            sys.settrace(trace)
+            for frame in call.lines:
+                if frame.f_code is test:
+                    frame.f_trace = trace
 
     def recording(create: Callable[..., None]) -> Callable[..., None]:
         # botocore's errors take arbitrary keywords, so `error` must be positional-only.
@@ -83,11 +103,13 @@ def record_failed_calls(calls: list[FailedCall], test: CodeType | None) -> Itera
         def record(error: BaseException, /, *arguments: object, **more: object) -> None:
             create(error, *arguments, **more)
             if (code := error_code(error)) is None or code.startswith(INJECTED_CODES):
-                calls.append(_describe(error, test))
+                calls.append(call := _describe(error, test))
+                watch_test(call)
 
         return record
 
     with contextlib.ExitStack() as patches:
+        patches.callback(lambda: sys.settrace(None) if sys.gettrace() is trace else None)
         for kind in _error_types():
             patches.enter_context(mock.patch.object(kind, "__init__", recording(kind.__init__)))
         yield

@@ -53,8 +53,14 @@ class Evidence:
         return {self._kind(failure, failures) for failure in failures}
 
     def has_expected_every_error(self) -> bool:
-        """Return whether calls have failed, and the error of each has reached a `pytest.raises` block."""
-        reached = [any(call.has_raised(error, self.test) for error in self.expected) for call in self._calls]
+        """Return whether calls have failed, and the error of each has reached the test."""
+        reached = [
+            call.has_reached_test
+            or frames_from(self.test, call.error)
+            or any(call.has_raised(error, self.test) for error in self.expected)
+            for call in self.recorded
+            if call.has_reached_test or not call.is_retried
+        ]
         return bool(reached) and all(reached)
 
     @property

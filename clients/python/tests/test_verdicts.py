@@ -385,14 +385,34 @@ def test_an_invariant_accepts_a_response_that_is_not_ok(pytester: pytest.Pyteste
     expect_named_verdicts(pytester, OK_ASSERTIONS, "failed")
 
 
+CAUGHT_ERRORS = """
+def test_passed_raises():
+    with pytest.raises(RuntimeError): strict(CARD)
+def test_failed_after_raises():
+    with pytest.raises(RuntimeError): strict(CARD)
+    save(CARD)
+def test_passed_except():
+    for program in (encrypt, strict):
+        try: program(CARD)
+        except Exception: pass
+def test_passed_unittest():
+    with unittest.TestCase().assertRaises(Exception): encrypt(CARD)
+def test_passed_thread():
+    try: asyncio.run(asyncio.to_thread(encrypt, CARD))
+    except Exception: pass
+def test_failed_one_swallowed():
+    for program in (save, strict):
+        try: program(CARD)
+        except Exception: pass
+def test_failed_other_error():
+    try: save(CARD); rows[0]
+    except Exception: pass
+"""
+
+
 def test_an_expected_error_is_not_a_swallowed_one(pytester: pytest.Pytester) -> None:
-    """Catches harm in a test that passes because `pytest.raises` has caught the application's exception."""
-    expects = "    with pytest.raises(RuntimeError): strict(CARD)\n"
-    tests = f"def test_correct():\n{expects}def test_buggy():\n{expects}    save(CARD)"
-    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES.partition("def test_")[0] + tests)
-    pytester.runpytest_subprocess().assert_outcomes(passed=2)
-    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
-    assert verdicts == {"test_correct": "passed", "test_buggy": "failed"}
+    """Catches harm in a test that catches the error itself, and a swallowed error that such a test hides."""
+    expect_named_verdicts(pytester, CAUGHT_ERRORS, "passed")
 
 
 def test_the_example_of_the_readme_passes_every_fault(pytester: pytest.Pytester) -> None:

@@ -85,7 +85,25 @@ function verdicts(cluster, { test, expect }) {
     define(`${program.name} resolves`, async () => {
       await (expect ? expect(program([])).resolves.toBe(200) : assert.doesNotReject(program([])));
     });
+    define(`${program.name} rejects`, () => assert.rejects(() => program([])));
+    define(`${program.name} rejects twice`, async () => {
+      await assert.rejects(program([]));
+      await (expect ? expect(program([])).rejects.toThrow() : assert.rejects(async () => void (await program([]))));
+    });
+    for (const first of [program, PROGRAMS.buggyLoses]) {
+      define(`${first.name} and ${program.name} caught`, async () => {
+        for (const each of [first, program]) {
+          try {
+            await each([]);
+          } catch (error) {
+            assert.ok(error.message);
+          }
+        }
+      });
+    }
   }
+  define('buggyLoses returned', () => PROGRAMS.buggyLoses([]));
+  define('buggyLoses detached', () => new Promise((end) => setImmediate(() => encrypt().catch(() => end()))));
   const request = "new (require('@aws-sdk/client-kms').KMS)({ maxAttempts: 1 }).createKey({})";
   for (const [name, code] of Object.entries({ correct: request, buggy: `${request}.catch(() => {})` })) {
     define(`${name} child`, () => {

@@ -1,0 +1,67 @@
+/**
+ * Reports the rejections that reach a test's own function. A `catch` leaves no trace, but each `await` and `then`
+ * derives a promise from another, and the stack at that moment shows who is waiting.
+ */
+'use strict';
+
+const { inspect } = require('node:util');
+const { promiseHooks } = require('node:v8');
+
+/** The files that call a test's function. */
+const RUNNER = /^node:internal\/test_runner\/test$|node_modules\/(jest-circus|jest-each|@vitest\/runner)\//;
+
+/** The files that act for their caller. Built-in functions have no file. */
+const TRANSPARENT = /^$|^node:(assert|async_hooks|internal\/promise_hooks)$|node_modules\/(@vitest\/)?(expect|chai)\//;
+
+/** Enough frames to lead through an assertion library to the runner. */
+const FRAMES_MAX = 12;
+
+/** Limits the time that reading stacks adds to a test. */
+const PROMISES_MAX = 50_000;
+
+/**
+ * Watches the promises that tests wait for, until the returned function is called.
+ * @param {() => (error: unknown) => void} onWait Runs when a wait begins, and returns the listener for its rejection.
+ */
+function watchRejections(onWait) {
+  const tests = new Set();
+  const waits = new WeakMap();
+  let count = 0;
+  const init = (/** @type {Promise<unknown>} */ derived, /** @type {Promise<unknown> | undefined} */ awaited) => {
+    if (++count > PROMISES_MAX) return;
+    const [waiter, caller] = callSites();
+    if (!waiter || RUNNER.test(waiter.getFileName())) return;
+    const id = [waiter.getFileName(), waiter.getEnclosingLineNumber(), waiter.getEnclosingColumnNumber()].join();
+    // The runner is on the stack only until the test's first `await`.
+    if (RUNNER.test(caller?.getFileName()) && !/^node:|\/node_modules\//.test(id)) tests.add(id);
+    if (awaited && tests.has(id)) waits.set(derived, { awaited, listener: onWait() });
+  };
+  const before = (/** @type {Promise<unknown>} */ derived) => {
+    const { awaited, listener } = waits.get(derived) ?? {};
+    try {
+      // A second listener on a pending promise would cut off asynchronous stack traces.
+      const isRejected = awaited && inspect(awaited, { depth: 0, customInspect: false }).includes('<rejected>');
+      if (isRejected) Promise.prototype.then.call(awaited, undefined, listener);
+    } catch {
+      // A subclass of Promise may refuse the call, and an exception in a hook would end the process.
+    }
+  };
+  return promiseHooks.createHook({ init, before });
+}
+
+/**
+ * Returns the synchronous callers, innermost first.
+ * @returns {any[]}
+ */
+function callSites() {
+  const { prepareStackTrace, stackTraceLimit } = Error;
+  Error.prepareStackTrace = (_, sites) => sites;
+  Error.stackTraceLimit = FRAMES_MAX;
+  const sites = /** @type {unknown} */ (new Error().stack);
+  Object.assign(Error, { prepareStackTrace, stackTraceLimit });
+  return (Array.isArray(sites) ? sites : []).filter(
+    (site) => !site.isAsync() && site.getFileName() !== __filename && !TRANSPARENT.test(site.getFileName() ?? ''),
+  );
+}
+
+module.exports = { watchRejections };
