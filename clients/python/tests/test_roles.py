@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 
@@ -129,3 +132,24 @@ def test_a_missing_role_is_an_error() -> None:
         cluster.reset()
         with pytest.raises(keyrum.KeyrumError, match="AWSServiceRoleForRDS does not exist"):
             cluster.client().list_keys()
+
+
+@pytest.mark.parametrize("enforce_iam", [False, True])
+def test_a_running_child_is_rejected_after_a_reset(*, enforce_iam: bool) -> None:
+    """Catches a child process that becomes root when a reset ends its session."""
+    code = """
+import boto3
+sts, kms = boto3.client("sts"), boto3.client("kms")
+print(sts.get_caller_identity()["Arn"], flush=True)
+input()
+for call in (sts.get_caller_identity, kms.list_keys):
+    try: print(call())
+    except Exception as error: print(error.response["Error"]["Code"])
+"""
+    with keyrum.Cluster(enforce_iam=enforce_iam, flags=[f"--seed-file={STACK}"]) as cluster, cluster.as_role("app"):
+        environment = {**os.environ, **cluster.environment}
+        with Popen([sys.executable, "-c", code], env=environment, stdin=PIPE, stdout=PIPE, text=True) as child:
+            assert child.stdout
+            assert ":assumed-role/app/" in child.stdout.readline()
+            cluster.reset()
+            assert child.communicate("\n")[0].splitlines() == ["InvalidClientTokenId", "UnrecognizedClientException"]
