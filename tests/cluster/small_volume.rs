@@ -75,13 +75,25 @@ async fn a_node_stays_within_its_volume() {
 
     // Another program fills the rest of the volume, which it reaches through the node's root directory in `/proc`.
     let filler = format!("of=/proc/{}/root{}/filler", dev.pid(), volume.display());
-    let filled = Command::new("dd")
-        .args(["if=/dev/zero", "bs=64k", &filler])
-        .stderr(Stdio::null())
-        .status()
-        .await;
-    assert!(!filled.unwrap().success());
+    // It keeps filling, because the node frees space in the background after a snapshot.
     let mut number = 0;
+    wait::until_true("a write on the full disk to fail", wait::LONG, async || {
+        let filled = Command::new("dd")
+            .args([
+                "if=/dev/zero",
+                "bs=64k",
+                "oflag=append",
+                "conv=notrunc",
+                &filler,
+            ])
+            .stderr(Stdio::null())
+            .status()
+            .await;
+        assert!(!filled.unwrap().success());
+        number += 1;
+        put_policy(number).await.status != 200 || dev.output().contains("has restarted")
+    })
+    .await;
     wait::until_true("restart after the disk was full", wait::LONG, async || {
         number += 1;
         put_policy(number).await.status == 200 && dev.output().contains("has restarted")
