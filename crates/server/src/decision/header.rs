@@ -1,4 +1,4 @@
-//! Carries a [`CallDecision`] from the node to whoever logs the call, in a response header.
+//! Carries a [`CallDecision`] from the node to the component that logs the call, in a response header.
 //!
 //! Only a node of a test cluster sends the header, and only if one of these has asked for it:
 //!
