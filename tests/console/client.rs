@@ -49,8 +49,7 @@ impl Client {
         key["KeyMetadata"]["KeyId"].as_str().unwrap().to_owned()
     }
 
-    /// Creates a *family*, which is a multi-Region key with its replicas, and returns the key ID. Waits until the only
-    /// replica, in eu-west-1, is enabled.
+    /// Creates a multi-Region key, and returns the key ID. Waits until the only replica, in eu-west-1, is enabled.
     pub(super) async fn create_family(&self) -> String {
         let id = self.create_key(json!({ "MultiRegion": true })).await;
         let replica = json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" });

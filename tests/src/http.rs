@@ -31,7 +31,7 @@ pub struct RawRequest {
 /// The response to a [`RawRequest`].
 #[derive(Debug, Clone)]
 pub struct RawResponse {
-    /// The status.
+    /// The HTTP status, which may be an error.
     pub status: StatusCode,
     /// The HTTP version of the response.
     pub version: Version,

@@ -20,7 +20,7 @@ pub enum NamedPrincipal {
     Root {
         /// The ARN's partition, such as `aws`.
         partition: String,
-        /// The account.
+        /// The account ID in the ARN.
         account: AccountId,
     },
     /// A user, role, session or federated user, by its ARN.

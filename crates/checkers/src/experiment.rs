@@ -367,7 +367,7 @@ pub struct LeaderObservation {
     pub at_us: u64,
     /// The node's Region.
     pub region: String,
-    /// The node.
+    /// The observed node, which need not be the leader.
     pub node: NodeId,
     /// The node's term.
     pub term: u64,
@@ -407,7 +407,7 @@ pub struct RegionLog {
 pub struct LogStep {
     /// The index of the log entry.
     pub index: u64,
-    /// The event.
+    /// What the entry changed.
     #[serde(rename = "what")]
     pub event: LogEvent,
 }
@@ -448,7 +448,7 @@ pub struct OutputLine {
 pub struct CheckResult {
     /// The checker's name, such as `linearizable`.
     pub checker: Cow<'static, str>,
-    /// The verdict.
+    /// Whether the checked property holds, if that could be decided.
     #[serde(rename = "holds")]
     pub verdict: CheckVerdict,
     /// A one-line summary: how much was checked, or why the verdict is unknown.

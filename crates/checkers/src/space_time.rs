@@ -24,7 +24,7 @@ pub struct SpaceTime {
 pub struct NodeEvent {
     /// When the change happened.
     pub at_ms: u64,
-    /// The node.
+    /// The name of the node that changed.
     pub node: String,
     /// What changed.
     pub change: Change,

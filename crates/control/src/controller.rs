@@ -125,7 +125,7 @@ pub enum NodeAction {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeRequest {
-    /// The action.
+    /// What to do with the node.
     #[serde(rename = "do")]
     pub action: NodeAction,
     /// The target node.

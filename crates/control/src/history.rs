@@ -52,7 +52,7 @@ pub struct HistoryPage {
 /// An entry of a Region's history.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RegionEntry {
-    /// The Region.
+    /// The Region whose log contains the entry.
     pub region: Region,
     /// The command and its events.
     #[serde(flatten)]
@@ -65,7 +65,7 @@ pub struct RegionEntry {
 /// The part of a Region's history that its responding nodes have.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Coverage {
-    /// The Region.
+    /// The Region whose log the indexes refer to.
     pub region: Region,
     /// The first available log index.
     pub begins: LogIndex,

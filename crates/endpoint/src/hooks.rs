@@ -22,7 +22,7 @@ use crate::route::{LocalStackRoute, post_only};
 pub struct HookResponse {
     /// HTTP status.
     pub status: u16,
-    /// The body.
+    /// The body, already serialized.
     pub json: String,
 }
 

@@ -70,7 +70,7 @@ impl Outcome {
 /// The two runs of one seed. `Display` prints the summary.
 #[derive(Debug, Clone)]
 pub struct Comparison {
-    /// The mechanism.
+    /// The mechanism that one of the runs switches off.
     pub mechanism: Mechanism,
     /// The scenario's title.
     pub title: String,

@@ -52,7 +52,7 @@ pub struct QueryCall<'a> {
     pub role: Option<&'a str>,
     /// The HTTP request.
     pub request: &'a IncomingRequest,
-    /// The caller.
+    /// The caller to whom the record attributes the request.
     pub context: &'a RequestContext,
     /// The request parameters as JSON. An empty slice is recorded as `null`.
     pub parameters: &'a [u8],

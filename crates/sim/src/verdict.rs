@@ -41,7 +41,7 @@ pub struct Verdict {
     /// The safety mechanisms that were switched off, each with the number of times that it would have acted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without: BTreeMap<Mechanism, u64>,
-    /// The result.
+    /// Whether the run passed, failed or is inconclusive.
     pub status: Status,
     /// Why the run failed or is inconclusive. Empty if it passed.
     pub findings: Vec<Finding>,

@@ -4,8 +4,8 @@
 //! An operator's command reads a view of each Region, gets the next steps from [`RepairPlanner::plan`], commits those,
 //! and repeats. It keeps no state of its own, so it can be interrupted and rerun at any point.
 //!
-//! A *family* is a multi-Region primary key with its replicas. The identities' *home* is the only Region that may
-//! change accounts, users and roles. A Region that has recorded its own removal is *draining*, and rejects callers'
+//! [`Family`](crate::Family) defines the terms for a multi-Region key. The identities' *home* is the only Region that
+//! may change accounts, users and roles. A Region that has recorded its own removal is *draining*, and rejects callers'
 //! writes. In a removal, `first` is the cluster's default Region afterwards.
 
 pub(crate) mod log_loss;

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 pub struct TestResponse {
     /// The HTTP status.
     pub status: u16,
-    /// The headers.
+    /// The headers, whose names are case-insensitive.
     pub headers: hyper::HeaderMap,
     /// The body, which must be UTF-8.
     pub body: String,

@@ -27,7 +27,7 @@ pub struct TestSigner {
     pub signed: Vec<&'static str>,
     /// The query string, without the question mark.
     pub query: String,
-    /// The body.
+    /// The payload, whose hash the signature covers.
     pub body: String,
     /// The access key ID.
     pub access_key: &'static str,

@@ -55,7 +55,7 @@ pub enum StartError {
          the node in the topology file"
     )]
     Listen {
-        /// The address.
+        /// The host and port that could not be bound.
         addr: String,
         /// The operating system's error.
         source: std::io::Error,

@@ -64,7 +64,7 @@ impl ClockReport {
 
 /// One Region's part in an advance.
 pub struct ClockMove {
-    /// The Region.
+    /// The Region whose clock advances.
     pub region: Region,
     /// The client for one of its nodes, or the reason why there is none. A failed request is not retried on another
     /// node, because it may still have taken effect.

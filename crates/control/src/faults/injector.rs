@@ -26,7 +26,7 @@ pub type FaultsByNode = BTreeMap<NodeName, Result<Vec<ActiveNodeFault>, AdminErr
 
 /// Clients for all components that hold a running cluster's faults.
 pub struct FaultInjector {
-    /// The cluster.
+    /// The cluster that these clients connect to.
     pub cluster: RunningCluster,
     /// The cluster's nodes, which hold network and disk faults.
     pub nodes: BTreeMap<NodeName, AdminClient>,

@@ -25,7 +25,7 @@ const FOR_MS_MAX: u64 = 36_500 * UnixMillis::DAY_MS;
 /// A fault to inject.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FaultRequest {
-    /// The fault.
+    /// The kind of fault, with its targets and parameters.
     pub spec: FaultSpec,
     /// The time after which the fault is cleared, in milliseconds. For `None`, the fault lasts until a request clears
     /// it.

@@ -25,7 +25,7 @@ use crate::discovery::RunningCluster;
 /// The result of verifying one Region's history.
 #[derive(Debug, Serialize)]
 pub struct Verification {
-    /// The Region.
+    /// The Region whose nodes were compared.
     pub region: Region,
     /// The nodes whose histories were read.
     pub nodes: Vec<String>,

@@ -1,9 +1,9 @@
 //! Finds and repairs multi-Region keys whose primary and replicas in different Regions disagree.
 //!
 //! A *view* is one Region's summary of its state or of one key. The planner in `keyrum_state::recovery` compares the
-//! Regions' views of a key's *family* (the primary and its replicas) and chooses repair steps. This module reads those
-//! views and commits the steps, until the key is consistent. The `identities` module reconciles users, roles and
-//! accounts. `keyrum cluster status`, `reconcile` and `remove-region` use both.
+//! Regions' views of a key's [`Family`](keyrum_state::Family) and chooses repair steps. This module reads those views
+//! and commits the steps, until the key is consistent. The `identities` module reconciles users, roles and accounts.
+//! `keyrum cluster status`, `reconcile` and `remove-region` use both.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

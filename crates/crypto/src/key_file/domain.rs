@@ -73,7 +73,7 @@ impl DomainKeyContents {
 pub enum KeyFileProtection {
     /// Nothing. Anyone who can read the file has the key.
     Unprotected,
-    /// A passphrase.
+    /// The passphrase from which the file's encryption key is derived.
     Passphrase,
     /// A minimum number of Shamir key shares.
     Shares {

@@ -47,7 +47,7 @@ const APPLICATION_LABELS: [&str; 2] = ["execute-api", "lambda-url"];
 pub struct UpstreamUrl {
     /// Its host name or address.
     pub host: String,
-    /// Its port.
+    /// Its TCP port, which is 80 if the URL has none.
     pub port: u16,
 }
 

@@ -127,11 +127,8 @@ pub struct Scenario {
     expecting = "a value must be a string, a number or a Boolean"
 )]
 enum ScriptValue {
-    /// A string.
     Text(String),
-    /// A number.
     Number(f64),
-    /// A Boolean.
     Flag(bool),
 }
 

@@ -87,10 +87,7 @@ pub enum DataError {
     },
     /// The destination of a copy already exists, or is inside the data directory.
     #[error("nothing was copied: {} already exists or is inside the data directory; specify a new directory outside it", dir.display())]
-    InvalidCopyDestination {
-        /// The destination.
-        dir: PathBuf,
-    },
+    InvalidCopyDestination { dir: PathBuf },
     /// An I/O error occurred during a copy.
     #[error("nothing was copied: {}: {cause}", path.display())]
     NotCopied {

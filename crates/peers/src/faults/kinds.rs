@@ -17,7 +17,7 @@ pub const DELAY_MAX: Duration = Duration::from_secs(300);
 /// A node, or all nodes of a Region, as `REGION/ID` or `REGION`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeOrRegion {
-    /// The Region.
+    /// The selected Region, or that of the selected node.
     pub region: Region,
     /// One node of the Region, or `None` for all of its nodes.
     pub node: Option<NodeId>,
@@ -150,7 +150,7 @@ pub enum Fault {
         /// The affected direction.
         #[serde(default)]
         direction: Direction,
-        /// The limit.
+        /// The bandwidth that remains.
         bits_per_second: Rate,
     },
     /// Disk syncs fail, which makes the node stop itself.
@@ -285,7 +285,7 @@ impl Effects {
 pub struct ActiveNodeFault {
     /// The number that identifies the fault.
     pub number: u64,
-    /// The fault.
+    /// The kind and parameters, as they were injected.
     #[serde(flatten)]
     pub fault: Fault,
     /// How long the fault has been active, in milliseconds.

@@ -55,7 +55,7 @@ pub enum CallError {
     Unreachable {
         /// The target node.
         node: NodeId,
-        /// The cause.
+        /// Why the request could not be sent.
         reason: String,
     },
     /// No valid response arrived. The node may have executed the request.
@@ -63,7 +63,7 @@ pub enum CallError {
     NoResponse {
         /// The target node.
         node: NodeId,
-        /// The cause.
+        /// What happened instead, such as a timeout.
         reason: String,
         /// How long the call waited, if it timed out.
         waited: Option<Duration>,

@@ -35,7 +35,7 @@ pub enum TlsError {
     File {
         /// The file's path.
         path: PathBuf,
-        /// The cause.
+        /// The I/O error, or what is wrong with the content.
         reason: String,
     },
     /// The certificate and the key do not match, or are of an unsupported type.
@@ -45,7 +45,7 @@ pub enum TlsError {
         certificate: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// The cause.
+        /// Why the TLS library rejected the pair.
         reason: String,
     },
 }

@@ -25,7 +25,7 @@ pub struct Model {
 
 /// The request, response and errors of one API operation.
 pub struct OperationModel {
-    /// The operation.
+    /// The operation as an enum, for exhaustive matches.
     pub id: Operation,
     /// The operation's name, such as `CreateKey`.
     pub name: &'static str,
@@ -80,7 +80,7 @@ impl ShapeId {
 
 /// The type of a value and its constraints. The service model calls this a shape.
 pub struct Shape {
-    /// Its type.
+    /// The type, such as a string, list or structure.
     pub kind: Kind,
     /// Whether error messages must not contain the value.
     pub sensitive: bool,

@@ -94,7 +94,7 @@ pub enum IdentityError {
     /// Only users, roles and groups can have policies, and only users and accounts can have access keys.
     #[error("{name} cannot have {what}")]
     CannotHave {
-        /// The identity.
+        /// The identity that was to receive the item.
         name: IdentityName,
         /// The kind of item that the identity cannot have.
         what: &'static str,
@@ -102,7 +102,7 @@ pub enum IdentityError {
     /// Every attempt conflicted with a concurrent change.
     #[error("{name} is being changed concurrently; nothing was changed, try again")]
     Contended {
-        /// The identity.
+        /// The identity that was to be changed.
         name: IdentityName,
     },
 }

@@ -42,14 +42,12 @@ const EXTENDED_VERSION: u8 = 2;
 pub(crate) enum SessionPrincipal {
     /// An account's root user.
     Root,
-    /// A user.
     User {
         /// The user name, without the path.
         name: String,
         /// The user's unique ID, which distinguishes it from a later user of the same name.
         id: String,
     },
-    /// A role.
     Role {
         /// The role name, without the path.
         name: String,

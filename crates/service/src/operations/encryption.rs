@@ -52,7 +52,7 @@ pub struct EncryptInput {
 /// The response of Encrypt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncryptOutput {
-    /// The ciphertext.
+    /// The API's `CiphertextBlob`, before Base64 encoding.
     pub ciphertext: Vec<u8>,
     /// The ARN of the key that encrypted the plaintext.
     pub key_arn: String,

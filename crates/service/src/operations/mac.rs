@@ -35,7 +35,7 @@ pub struct VerifyMacInput {
 pub struct MacOutput {
     /// The ARN of the key that produced the MAC.
     pub key_arn: String,
-    /// The MAC.
+    /// The message's HMAC, before Base64 encoding.
     pub mac: Vec<u8>,
     /// The algorithm that was used.
     pub algorithm: MacAlgorithm,

@@ -30,7 +30,7 @@ pub struct SignInput {
 pub struct SignOutput {
     /// The ARN of the key that produced the signature.
     pub key_arn: String,
-    /// The signature.
+    /// The signature, in the format that the algorithm defines.
     pub signature: Vec<u8>,
     /// The algorithm that was used.
     pub algorithm: SigningAlgorithm,

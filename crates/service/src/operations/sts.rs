@@ -126,7 +126,7 @@ impl TemporaryCredentials {
 
 /// The response of AssumeRole.
 pub struct AssumeRoleOutput {
-    /// The credentials.
+    /// The credentials that sign the session's requests.
     pub credentials: TemporaryCredentials,
     /// The session's ARN.
     pub arn: String,

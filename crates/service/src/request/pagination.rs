@@ -17,7 +17,7 @@ pub struct PageRequest {
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page<T> {
-    /// The items.
+    /// At most as many items as the request's limit.
     pub items: Vec<T>,
     /// The marker for the next page, or `None` at the end of the list. The API's `Truncated` says whether it is
     /// present.

@@ -225,7 +225,7 @@ pub struct Deliver {
 /// A [`Deliver`] from an outbox that holds identity messages. They take effect together, once the last has arrived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliverWithBacklog {
-    /// The messages.
+    /// The part of the outbox that this command delivers.
     pub batch: Deliver,
     /// The identity messages of the whole outbox.
     pub backlog: IdentityBacklog,

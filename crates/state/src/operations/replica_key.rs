@@ -1,5 +1,5 @@
 //! Decides ReplicateKey and UpdatePrimaryRegion. Each takes the first step of an exchange between Regions, which the
-//! `multi_region` module completes. That module also defines the terms *family*, *roster* and *stamp*.
+//! `multi_region` module completes. [`Family`](crate::Family) defines the terms for a multi-Region key.
 
 use std::sync::Arc;
 

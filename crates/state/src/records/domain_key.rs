@@ -95,7 +95,7 @@ pub enum SecretLocation {
     Key(KeyRef),
     /// A message in the outbox, by receiving Region and sequence number.
     Outbox(Region, u64),
-    /// An identity.
+    /// An identity, with its secret access keys or its session key.
     Identity(IdentityName),
     /// A custom key store.
     KeyStore(KeyStoreRef),

@@ -1,10 +1,9 @@
 //! The data of multi-Region keys: each Region's copy of a family, and the messages that Regions send each other.
 //!
-//! A *family* consists of one primary key and at most one replica per Region. Each of these keys is a *member*. The
-//! members' shared properties are always sent as a whole [`FamilyRecord`], which only the primary's Region writes. The
-//! record's [`Stamp`] increases with every change, and a Region accepts a record only if its stamp is greater than that
-//! of the Region's copy. A record that is late, duplicated or superseded by a newer primary therefore changes nothing.
-//! The `multi_region` module decides the effect of each message.
+//! A [`Family`] has at most one member per Region. The shared properties are always sent as a whole [`FamilyRecord`],
+//! which only the primary's Region writes. The record's [`Stamp`] increases with every change, and a Region accepts a
+//! record only if its stamp is greater than that of the Region's copy. A record that is late, duplicated or superseded
+//! by a newer primary therefore changes nothing. The `multi_region` module decides the effect of each message.
 //!
 //! Callers can choose key IDs, so unrelated families can have the same key ID, at the same time or in succession. Every
 //! stamp therefore includes a *family ID*, so that a message about one family is never applied to another.

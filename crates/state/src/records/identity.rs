@@ -107,9 +107,9 @@ impl fmt::Display for IdentityName {
 pub enum Identity {
     /// A declared account.
     Account(Account),
-    /// A user.
+    /// An IAM user, which signs with its own access keys.
     User(User),
-    /// A role.
+    /// An IAM role, which callers assume through STS.
     Role(Role),
     /// A version of the key that encrypts session tokens.
     SessionKey(SessionKey),
@@ -487,7 +487,7 @@ pub struct IdentityRecord {
     /// The revision of the identity's last change. The home Region numbers the changes to all identities in one
     /// sequence.
     pub revision: u64,
-    /// The identity.
+    /// The identity as of that revision.
     pub identity: Identity,
 }
 

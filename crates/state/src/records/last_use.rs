@@ -12,7 +12,7 @@ use crate::records::key::KeyRef;
 pub struct LastUse {
     /// The time of the operation, by the Region's clock.
     pub at: UnixMillis,
-    /// The operation.
+    /// What the key was used for.
     pub operation: CryptographicOperation,
     /// The API request ID, as the bytes of a UUID.
     pub request: [u8; 16],
@@ -21,7 +21,7 @@ pub struct LastUse {
 /// A key together with its last use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyUse {
-    /// The key.
+    /// The account and ID of the key that was used.
     pub key: KeyRef,
     /// The key's last use that the reporting node knows of.
     pub last: LastUse,

@@ -22,7 +22,7 @@ pub struct ManagedPolicy {
     pub id: String,
     /// The creation date, by the Region's clock.
     pub created: UnixMillis,
-    /// The description.
+    /// The description that the policy was created with.
     pub description: Option<String>,
     /// The tags, at most 50.
     pub tags: BTreeMap<String, String>,

@@ -1,9 +1,8 @@
 //! The steps with which an operator repairs the Regions after a loss of data, or removes a Region.
 //!
-//! A *family* is a multi-Region primary key with its replicas, and each of these keys is a *member*. To *reconcile* a
-//! family is to merge its members' key material and choose one primary, at a new *epoch* (a counter of the family's
-//! primaries). *Identities* are accounts, users, roles and session keys. Only their *home* Region changes them, and it
-//! numbers each change with a *revision*.
+//! To *reconcile* a [`Family`](crate::Family) is to merge its members' key material and choose one primary, at a new
+//! *epoch* (a counter of the family's primaries). *Identities* are accounts, users, roles and session keys. Only their
+//! *home* Region changes them, and it numbers each change with a *revision*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,9 @@
 //! deliveries and with the remaining commands.
 //!
 //! A `World` holds the states of three Regions, identified by index, and the messages between them. It has one
-//! *family*: a multi-Region primary key and its replicas, which are its *members*. After a log loss, the Regions are
-//! *reconciled*: they renumber their messages and exchange them again. After a Region loss, each remaining Region
-//! *fences* the victim: it rejects the victim's messages from then on.
+//! [`Family`](keyrum_state::Family). After a log loss, the Regions are *reconciled*: they renumber their messages and
+//! exchange them again. After a Region loss, each remaining Region *fences* the victim: it rejects the victim's
+//! messages from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};

@@ -1,13 +1,12 @@
 //! Computes the fingerprint by which the model checker recognizes equivalent states. A `World` is one such state: all
-//! Regions, with one multi-Region key (a *family*), and the messages between them.
+//! Regions, with one multi-Region key, and the messages between them.
 //!
 //! The fingerprint covers everything that can affect future behavior. It omits clocks, request IDs, and the absolute
 //! values of stamps and message numbers. It is the hash of a text that is never parsed, so the letters in that text are
 //! arbitrary tags that only keep its fields apart.
 //!
-//! A *stamp* is the version number of the family's record. The record's *roster* lists each member with its
-//! *incarnation*, the stamp at which it was added. An *awaited* import is a version of imported material that every
-//! member must have before the family can rotate to it.
+//! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. An *awaited* import is a version of
+//! imported material that every member must have before the family can rotate to it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

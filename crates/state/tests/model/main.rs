@@ -2,8 +2,7 @@
 //!
 //! The model runs the production `apply` function through every interleaving of client commands, message deliveries
 //! (including duplicate, late and deferred ones), expired waiting periods and snapshot installations. It has one
-//! *family*: a multi-Region primary key together with its replicas, which are the family's *members*. A *move* is an
-//! UpdatePrimaryRegion operation.
+//! [`Family`](keyrum_state::Family). A *move* is an UpdatePrimaryRegion operation.
 //!
 //! A `World` is one state of the model: the states of all Regions, and the messages between them. Regions are written
 //! as indexes, and the primary starts in Region 0. `World::new` takes the Regions that start with a replica, the
@@ -63,9 +62,7 @@ const AGREES: &str = "when all messages have arrived, all members agree";
 
 /// Modifies a message in flight, so that its receiver behaves as a protocol with this flaw would.
 ///
-/// The primary sends its replicas a *record* of the family's shared properties. A record's *stamp* is its version
-/// number. Its *roster* lists each member with an *incarnation*, the stamp at which the member was added. A *tombstone*
-/// is the incarnation of a deleted member.
+/// A *tombstone* is the incarnation of a deleted member.
 fn forge(flaw: Flaw, receiver: &State, message: &mut Message) {
     let receiver_region = receiver.region().clone();
     match (flaw, message) {

@@ -1,10 +1,7 @@
 //! The states and transitions of the model: one production `State` for each Region, and the channels that carry
 //! numbered messages between them.
 //!
-//! A Region is identified by its index in `REGIONS`. The model has one *family*: a multi-Region primary key and its
-//! replicas, which are its *members*. The primary sends the others a *record* of the family's shared properties, whose
-//! version number is its *stamp*. The record's *roster* lists each member with an *incarnation*, which distinguishes it
-//! from an earlier, deleted member in the same Region.
+//! A Region is identified by its index in `REGIONS`. The model has one [`Family`](keyrum_state::Family).
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Property tests of a multi-Region key with imported material, in three Regions.
 //!
 //! Each test runs a random sequence of lines in the transcript language of `script.rs`, and checks the invariants of
-//! the key's *family* (the primary and its replicas, which are its *members*) after each line. In that language, `M1`
-//! is the key, and `carry FROM TO` delivers the pending messages from one Region to another.
+//! the key's [`Family`](keyrum_state::Family) after each line. In that language, `M1` is the key, and `carry FROM TO`
+//! delivers the pending messages from one Region to another.
 
 use keyrum_state::codec::{StateDecoder, encode_state};
 use keyrum_state::{Key, KeyRef, MaterialVersion, State};

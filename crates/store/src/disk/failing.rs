@@ -28,7 +28,7 @@ pub enum DiskFault {
     },
     /// Every sync is delayed.
     Slow {
-        /// The delay.
+        /// The time that is added to each sync.
         by: Duration,
     },
     /// Reads fail with EIO.

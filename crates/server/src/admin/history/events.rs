@@ -1,8 +1,8 @@
 //! Converts the state machine's events to the JSON that the admin API's history routes return.
 //!
 //! The output never contains key material, not even in encrypted form: `material` fields hold only IDs. The JSON names
-//! are a released format, so some differ from the Rust names. A *family* is a multi-Region primary key together with
-//! its replicas, and `sent` lists the messages that an event sent to other Regions.
+//! are a released format, so some differ from the Rust names. [`Family`](keyrum_state::Family) defines the terms for a
+//! multi-Region key. `sent` lists the messages that an event sent to other Regions.
 
 use keyrum_state::{
     DomainKeyConfirmation, Event, FamilyChange, GrantPrincipal, KeyRef, KeyStore,

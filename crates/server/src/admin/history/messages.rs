@@ -30,7 +30,7 @@ pub struct Exchange {
 /// A received message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceivedMessage {
-    /// The sender.
+    /// The Region whose log queued the message.
     pub from: Region,
     /// The message's sequence number on the channel between the two Regions.
     pub number: u64,
@@ -41,7 +41,7 @@ pub struct ReceivedMessage {
 /// A sent message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentMessage {
-    /// The receiver.
+    /// The Region that the message is queued for.
     pub to: Region,
     /// A description of the content, for users.
     pub what: String,

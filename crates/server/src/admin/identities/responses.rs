@@ -46,13 +46,13 @@ pub struct ListedAccount {
 pub struct ListedPrincipal {
     /// The name, without the IAM path.
     pub name: String,
-    /// The ARN.
+    /// The ARN, which includes the IAM path.
     pub arn: String,
     /// The unique ID.
     pub id: String,
     /// When the user or role was created, in milliseconds since 1970.
     pub created_ms: u64,
-    /// The tags.
+    /// The tags' values, by tag key.
     pub tags: BTreeMap<String, String>,
     /// The texts of the inline policies, by name.
     pub policies: BTreeMap<String, String>,

@@ -1,9 +1,8 @@
 //! Formats keys, multi-Region families, messages and events as the output lines of transcripts, the golden files of
 //! commands and their results.
 //!
-//! A *family* is a multi-Region primary key with its replicas, which are its *members*. Its *stamp* is the version of
-//! its shared record, printed as `PRIMARY_NUMBER.VERSION`, where the primary number increases each time the primary
-//! moves. Its *roster* lists each member with an *incarnation*, the version at which the member was added.
+//! The stamp of a [`Family`] is printed as `PRIMARY_NUMBER.VERSION`, where the primary number increases each time the
+//! primary moves.
 
 use keyrum_state::{
     CompletedRotation, Event, Family, FamilyRecord, Grant, GrantConstraints, GrantPrincipal,
