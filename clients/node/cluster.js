@@ -83,7 +83,7 @@ class Cluster {
     if (unknown) throw new KeyrumError(`a cluster has no option ${unknown}: use one of ${OPTIONS.join(', ')}`);
     this.#options = options;
     const { role, sourceArn } = extractRole(options.flags ?? []);
-    this.#roles = new Roles((...args) => this.createSession(...args), { role, sourceArn });
+    this.#roles = new Roles((name, arn) => this.#createSession(name, arn, ['--survive-reset']), { role, sourceArn });
     fixtureParts.set(this, { roles: this.#roles, tests: this.#tests });
   }
 
@@ -240,9 +240,19 @@ class Cluster {
    * @returns {Promise<Session>}
    */
   async createSession(role, sourceArn) {
+    return this.#createSession(role, sourceArn, []);
+  }
+
+  /**
+   * @param {string} role
+   * @param {string | undefined} sourceArn
+   * @param {string[]} otherFlags
+   * @returns {Promise<Session>}
+   */
+  async #createSession(role, sourceArn, otherFlags) {
     // The test may have been the first to load the SDK.
     patchSdk();
-    const flags = sourceArn === undefined ? [] : [`--source-arn=${sourceArn}`];
+    const flags = sourceArn === undefined ? otherFlags : [...otherFlags, `--source-arn=${sourceArn}`];
     const { Credentials } = JSON.parse(await this.command('identity', 'create-session', '--json', ...flags, '--', role));
     return {
       accessKeyId: Credentials.AccessKeyId,

@@ -10,7 +10,7 @@ use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::{Cluster, ClusterSpec, Dev, keyrum};
 use serde_json::{Value, json};
 
-use super::iam::{credentials_in, elements, iam, iam_as, root, sts_as};
+use super::iam::{allow, credentials_in, elements, iam, iam_as, root, sts_as};
 use super::roles::{create_key_for, send_signed};
 use super::{DEFAULT_REGION, call, call_ok, control, small_cluster, write_file};
 
@@ -346,6 +346,65 @@ async fn a_service_uses_its_grant_for_the_source_that_it_names() {
     }
 }
 
+const LASTING: &str = "KeyrumCreateSession&Role=function&SurviveReset=true";
+
+/// Catches a lasting session that ends with a reset, or that outlives its role or its trust, and a reset that keeps an
+/// ordinary session.
+#[tokio::test]
+async fn only_a_lasting_session_survives_a_reset() {
+    let dev = small_cluster(&[]).await;
+    let create_role = async |effect: &str| {
+        let trust = json!({ "Statement": { "Effect": effect, "Principal": { "Service": "lambda.amazonaws.com" }, "Action": "sts:AssumeRole" } });
+        iam(
+            &dev,
+            &format!("CreateRole&RoleName=function&AssumeRolePolicyDocument={trust}"),
+        )
+        .await;
+    };
+    let start =
+        async |form| credentials_in(&sts_as(&dev, &root(), DEFAULT_REGION, form).await.text());
+    // The role has no permissions, unlike the root user. The Region starts on first use.
+    let create_key = async |session| {
+        outcome(
+            &send_signed(
+                &dev,
+                session,
+                ("eu-west-3", "kms"),
+                RawRequest::kms("CreateKey", "{}"),
+            )
+            .await,
+        )
+    };
+    create_role("Allow").await;
+    let (lasting, ordinary) = (
+        start(LASTING).await,
+        start("KeyrumCreateSession&Role=function").await,
+    );
+    let rejected = "UnrecognizedClientException";
+    for (trust, expected) in [
+        (None, rejected),
+        (Some("Deny"), rejected),
+        (Some("Allow"), "AccessDeniedException"),
+    ] {
+        control(&dev, "POST", "reset", json!({})).await;
+        if let Some(effect) = trust {
+            create_role(effect).await;
+        }
+        assert_eq!(create_key(&lasting).await, expected, "{trust:?}");
+        assert_eq!(create_key(&ordinary).await, rejected);
+    }
+    iam(
+        &dev,
+        &format!(
+            "PutRolePolicy&RoleName=function&PolicyName=kms&{}",
+            allow("kms:*", "*")
+        ),
+    )
+    .await;
+    control(&dev, "POST", "settle", json!({})).await;
+    assert_eq!(create_key(&lasting).await, "ok");
+}
+
 /// Catches a token or a header that gives access where strangers are kept out, at the endpoint or at a node's own port.
 #[tokio::test]
 async fn declared_credentials_turn_the_test_facilities_off() {
@@ -362,10 +421,20 @@ async fn declared_credentials_turn_the_test_facilities_off() {
     .await;
     let sts = |form: &str| RawRequest::sts(format!("Action={form}"));
     let kms = |name, value| RawRequest::kms("ListKeys", "{}").header(name, value);
+    let lasting = credentials_in(
+        &sts_as(&cluster_with_roles().await, &ada(), DEFAULT_REGION, LASTING)
+            .await
+            .text(),
+    );
     for url in [
         cluster.endpoint(),
         &cluster.ready().nodes().next().unwrap().api,
     ] {
+        let request = sts("GetCallerIdentity").signed_with(&lasting, (url, DEFAULT_REGION, "sts"));
+        assert_eq!(
+            outcome(&request.send(url).await.unwrap()),
+            "InvalidClientTokenId"
+        );
         for (service, request, expected) in [
             ("kms", kms("x-other", "s3"), "ok"),
             (

@@ -2,7 +2,7 @@
 
 In this process, the role's session replaces a client's credentials when botocore signs a request to the cluster. No
 client is changed, so it does not matter when one was created or first used. Child processes get the session through
-the environment.
+the environment. It survives a reset, but is requested again then, so that a missing role fails with the reason.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ class Cluster:
         role = Selection(_flags.setting(flags, "--role"), _flags.setting(flags, "--role-source-arn"))
         if role.role:
             flags = _flags.extract(_flags.extract(flags, "--role")[1], "--role-source-arn")[1]
-        self._roles = Roles(self.create_session, role)
+        self._roles = Roles(lambda name, arn: self._create_session(name, arn, "--survive-reset"), role)
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
         self._program = program
         self._start_limit = start_limit
@@ -179,8 +179,11 @@ class Cluster:
         role: a name, `role/NAME`, `ACCOUNT:role/NAME` or an ARN.
         source_arn: the function, task or instance that runs as the role, for a trust policy that tests it.
         """
-        flags = [] if source_arn is None else [f"--source-arn={source_arn}"]
-        printed = self.command("identity", "create-session", "--json", *flags, "--", role)
+        return self._create_session(role, source_arn)
+
+    def _create_session(self, role: str, source_arn: str | None, *flags: str) -> Credentials:
+        source = [] if source_arn is None else [f"--source-arn={source_arn}"]
+        printed = self.command("identity", "create-session", "--json", *source, *flags, "--", role)
         session: Credentials = json.loads(printed)["Credentials"]
         self._issued[session["AccessKeyId"]] = self._generation
         return session

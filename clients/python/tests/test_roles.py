@@ -135,16 +135,14 @@ def test_a_missing_role_is_an_error() -> None:
 
 
 @pytest.mark.parametrize("enforce_iam", [False, True])
-def test_a_running_child_is_rejected_after_a_reset(*, enforce_iam: bool) -> None:
-    """Catches a child process that becomes root when a reset ends its session."""
+def test_a_running_child_keeps_its_role_after_a_reset(*, enforce_iam: bool) -> None:
+    """Catches a child process whose session ends with a reset, or that becomes root."""
     code = """
-import boto3
-sts, kms = boto3.client("sts"), boto3.client("kms")
+import boto3, sys
+sts = boto3.client("sts")
 print(sts.get_caller_identity()["Arn"], flush=True)
-input()
-for call in (sts.get_caller_identity, kms.list_keys):
-    try: print(call())
-    except Exception as error: print(error.response["Error"]["Code"])
+for _ in sys.stdin:
+    print(sts.get_caller_identity()["Arn"])
 """
     with keyrum.Cluster(enforce_iam=enforce_iam, flags=[f"--seed-file={STACK}"]) as cluster, cluster.as_role("app"):
         environment = {**os.environ, **cluster.environment}
@@ -152,4 +150,4 @@ for call in (sts.get_caller_identity, kms.list_keys):
             assert child.stdout
             assert ":assumed-role/app/" in child.stdout.readline()
             cluster.reset()
-            assert child.communicate("\n")[0].splitlines() == ["InvalidClientTokenId", "UnrecognizedClientException"]
+            assert ":assumed-role/app/" in child.communicate("\n")[0]

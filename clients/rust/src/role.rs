@@ -19,7 +19,7 @@ pub struct Role {
 }
 
 impl Role {
-    /// Returns a valid session. The first call after a reset or a restore creates a new one.
+    /// Returns a session that survives resets and restores. Fails with the reason if one has removed the role.
     pub fn session(&self) -> Result<Session, Error> {
         let generation = self.commands.generation.load(Ordering::Relaxed);
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -29,9 +29,11 @@ impl Role {
         {
             return Ok(session.clone());
         }
-        let session = self
-            .commands
-            .create_session(&self.name, self.source_arn.as_deref())?;
+        let session = self.commands.create_session(
+            &self.name,
+            self.source_arn.as_deref(),
+            &["--survive-reset"],
+        )?;
         *latest = Some((generation, session.clone()));
         Ok(session)
     }

@@ -34,7 +34,7 @@ impl Cluster {
     /// `role/NAME`, `ACCOUNT:role/NAME` or an ARN. `source_arn` is the function, task or instance that runs as the role,
     /// for a trust policy that tests it.
     pub fn create_session(&self, role: &str, source_arn: Option<&str>) -> Result<Session, Error> {
-        self.commands.create_session(role, source_arn)
+        self.commands.create_session(role, source_arn, &[])
     }
 }
 
@@ -43,9 +43,11 @@ impl Commands {
         &self,
         role: &str,
         source_arn: Option<&str>,
+        flags: &[&str],
     ) -> Result<Session, Error> {
         let mut arguments = vec!["identity", "create-session", "--json"];
         arguments.extend(source_arn.into_iter().flat_map(|arn| ["--source-arn", arn]));
+        arguments.extend(flags);
         arguments.extend(["--", role]);
         let printed = serde_json::from_str::<Value>(&self.run(&arguments)?);
         let session = printed.and_then(|printed| Session::deserialize(&printed["Credentials"]));

@@ -23,6 +23,8 @@ pub struct SessionRequest {
     pub name: Option<String>,
     /// How long the session lasts.
     pub duration: Option<Duration>,
+    /// Whether the session continues after a reset or a restore, with the role that then has the same ARN.
+    pub survives_reset: bool,
 }
 
 /// The temporary credentials of a role session.
@@ -49,11 +51,13 @@ impl SessionRequest {
             failed(&format!("{url} is not a plain HTTP endpoint; call the STS action {CREATE_SESSION} with a client that supports TLS"))
         })?;
         let seconds = self.duration.map(|duration| duration.as_secs().to_string());
+        let survives_reset = self.survives_reset.then(|| true.to_string());
         let parameters = [
             ("Role", Some(&self.role)),
             ("SourceArn", self.source_arn.as_ref()),
             ("RoleSessionName", self.name.as_ref()),
             ("DurationSeconds", seconds.as_ref()),
+            ("SurviveReset", survives_reset.as_ref()),
         ];
         let query = parameters
             .into_iter()

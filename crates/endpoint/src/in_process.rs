@@ -22,6 +22,7 @@ use keyrum_server::service_call::{self, ServiceCall};
 use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim, Verifier};
 use keyrum_server::{ApiError, ApiRequest, ApiService, RequestFeed};
 use keyrum_service::{AuditTrace, RequestContext};
+use keyrum_state::Caller;
 use keyrum_types::{AccountId, Region};
 
 use crate::api_faults::KeyAndCallerNames;
@@ -194,22 +195,21 @@ impl LocalNodes {
             None => {
                 let scope = request.parts.extensions.get::<RequestScope>();
                 let default = scope.map_or(self.settings.default_account, |scope| scope.account);
-                let credentials = chosen.node.credentials();
-                unverified_caller::caller(claim, default, &chosen.region, credentials)?
+                let mut root = unverified_caller::root(claim, default, &chosen.region);
+                match claim.and_then(SignatureClaim::unverified_token) {
+                    Some(token) => {
+                        add_request_details(&mut root, request, claim);
+                        chosen
+                            .node
+                            .credentials()
+                            .unverified_session(&root, token)
+                            .await?
+                    }
+                    None => root,
+                }
             }
         };
-        let access_key = claim.map(SignatureClaim::access_key);
-        let client = RequestFacts::from_request(request, access_key);
-        let details = &mut caller.details;
-        details.request = request.id.bytes();
-        // A caller with a verified signature already has the access key.
-        if details.access_key.is_empty() {
-            details.access_key = access_key.unwrap_or_default().to_owned();
-        }
-        details.at = Some(request.received_at);
-        details.source_ip = client.source;
-        details.user_agent = client.user_agent.map(str::to_owned);
-        details.secure = client.tls.is_some();
+        add_request_details(&mut caller, request, claim);
         if let Some(call) = ServiceCall::from_headers(headers) {
             caller = match accepted {
                 AcceptedCredentials::Any => call
@@ -230,6 +230,26 @@ impl LocalNodes {
             dry_run: false,
         })
     }
+}
+
+/// Gives a caller the ID, time and connection of its request.
+fn add_request_details(
+    caller: &mut Caller,
+    request: &IncomingRequest,
+    claim: Option<&SignatureClaim<'_>>,
+) {
+    let access_key = claim.map(SignatureClaim::access_key);
+    let client = RequestFacts::from_request(request, access_key);
+    let details = &mut caller.details;
+    details.request = request.id.bytes();
+    // A caller with a verified signature already has the access key.
+    if details.access_key.is_empty() {
+        details.access_key = access_key.unwrap_or_default().to_owned();
+    }
+    details.at = Some(request.received_at);
+    details.source_ip = client.source;
+    details.user_agent = client.user_agent.map(str::to_owned);
+    details.secure = client.tls.is_some();
 }
 
 impl Executor for LocalNodes {

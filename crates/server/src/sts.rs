@@ -234,6 +234,7 @@ fn parse_create_session(form: &Form) -> Result<AssumeRoleInput, ApiError> {
         "SourceArn",
         "RoleSessionName",
         "DurationSeconds",
+        "SurviveReset",
     ];
     if let Some(name) = form.keys().find(|name| !known.contains(&name.as_str())) {
         let known = known[2..].join(", ");
@@ -255,6 +256,10 @@ fn parse_create_session(form: &Form) -> Result<AssumeRoleInput, ApiError> {
         ),
         duration_seconds: parse_number(form, "DurationSeconds")?,
         applicant: Applicant::TrustedService(source_arn.cloned()),
+        is_lasting: form
+            .get("SurviveReset")
+            .map_or(Ok(false), |value| value.parse())
+            .map_err(|_| ApiError::validation("SurviveReset must be true or false."))?,
         ..AssumeRoleInput::default()
     })
 }

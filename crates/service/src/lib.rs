@@ -40,7 +40,7 @@ pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, Propaga
 pub use identities::{
     AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError,
     IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan,
-    check_identities, is_undeclared_token, undeclared_role_of,
+    check_identities, undeclared_role_of,
 };
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
@@ -98,7 +98,7 @@ pub use operations::rotation::{
 pub use operations::signing::{SignInput, SignOutput, VerifyInput, VerifyOutput};
 pub use operations::sts::{
     Applicant, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError,
-    TemporaryCredentials, WebIdentityClaims,
+    TemporaryCredentials, WebIdentityClaims, is_unverified_token,
 };
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
 pub use request::attestation::{RecipientInput, SecretOutput};

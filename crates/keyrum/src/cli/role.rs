@@ -41,6 +41,9 @@ pub(crate) struct CreateSession {
     /// How long the session lasts, from 15m to 12h [default: 12h for a service, otherwise the role's maximum]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pub(crate) duration: Option<Duration>,
+    /// Keep the session valid after a reset or a restore, whenever a role with the same ARN exists
+    #[arg(long)]
+    pub(crate) survive_reset: bool,
     #[command(flatten)]
     pub(crate) cluster: ClusterSelector,
 }

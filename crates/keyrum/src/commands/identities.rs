@@ -28,9 +28,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         }
         Identity::Show { name, cluster } => {
             let all_identities = fetch_identities(&cluster).await?;
-            let principal = name
-                .parse::<PrincipalName>()?
-                .resolve(&all_identities.principal_arns())?;
+            let principal = all_identities.resolve(&name.parse()?)?;
             let identity = find_identity(&all_identities, &principal)
                 .ok_or(IdentitiesError::NoSuchIdentity(name))?;
             let json = identity.to_json();
@@ -94,6 +92,7 @@ async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
         source_arn: args.source_arn,
         name: args.session_name,
         duration: args.duration,
+        survives_reset: args.survive_reset,
     };
     let session = request.send(&endpoint).await?;
     let RoleSession {

@@ -76,8 +76,12 @@ impl CredentialSource for Service {
         })
     }
 
-    fn undeclared_session(&self, access_key: &str, token: &str) -> Result<Caller, CredentialError> {
-        Ok(self.identities().undeclared_session(access_key, token)?)
+    fn unverified_session<'a>(
+        &'a self,
+        client: &'a Caller,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
+        Box::pin(async move { Ok(Service::unverified_session(self, client, token).await?) })
     }
 }
 

@@ -49,7 +49,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{Secret, is_undeclared_token, undeclared_role_of};
+use keyrum_service::{Secret, is_unverified_token, undeclared_role_of};
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
     CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign,
@@ -108,14 +108,14 @@ pub trait CredentialSource: Send + Sync {
         confirm_unknown: bool,
     ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>>;
 
-    /// Returns the caller behind the session token of an undeclared role, which is a role that was assumed without
-    /// being defined in Keyrum.
-    fn undeclared_session(
-        &self,
-        _access_key: &str,
-        _token: &str,
-    ) -> Result<Caller, CredentialError> {
-        Err(CredentialError::Unknown)
+    /// Returns the caller behind an [unverified token](SignatureClaim::unverified_token). `client` has the access key
+    /// and the connection of the request.
+    fn unverified_session<'a>(
+        &'a self,
+        _client: &'a Caller,
+        _token: &'a str,
+    ) -> BoxFuture<'a, Result<Caller, CredentialError>> {
+        Box::pin(std::future::ready(Err(CredentialError::Unknown)))
     }
 }
 
@@ -183,7 +183,7 @@ impl Verifier {
     ) -> Result<Option<Caller>, ApiError> {
         match (accepted, claim) {
             (AcceptedCredentials::Any, None) => Ok(None),
-            (AcceptedCredentials::Any, Some(claim)) if claim.undeclared_token().is_some() => {
+            (AcceptedCredentials::Any, Some(claim)) if claim.unverified_token().is_some() => {
                 Ok(None)
             }
             (AcceptedCredentials::Any, Some(claim)) => {
@@ -279,9 +279,9 @@ struct CheckedClaim<'a> {
 }
 
 impl SignatureClaim<'_> {
-    /// Returns the session token, if it belongs to a session of an undeclared role.
-    pub fn undeclared_token(&self) -> Option<&str> {
-        self.token().filter(|token| is_undeclared_token(token))
+    /// Returns the session token, if it belongs to a lasting session or to one of an undeclared role.
+    pub fn unverified_token(&self) -> Option<&str> {
+        self.token().filter(|token| is_unverified_token(token))
     }
 
     /// Returns the role's ARN, if the session token belongs to a session of an undeclared role.

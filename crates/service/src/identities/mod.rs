@@ -54,7 +54,7 @@ pub use plan::{AccessKeyPlan, AccountPlan, IdentityReport, RolePlan, UserPlan, c
 pub(crate) use secret_cache::SecretCache;
 pub(crate) use session::{Session, SessionOptions, SessionPrincipal};
 pub use transaction::IamTransaction;
-pub use undeclared::{is_undeclared_token, undeclared_role_of};
+pub use undeclared::undeclared_role_of;
 
 /// How many times a change is attempted if it conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 8;

@@ -22,7 +22,7 @@ use crate::identities::IdentityManager;
 const PREFIX: &str = "Undeclared";
 
 /// Returns whether a session token belongs to a session of an undeclared role.
-pub fn is_undeclared_token(token: &str) -> bool {
+pub(crate) fn is_undeclared_token(token: &str) -> bool {
     token.starts_with(PREFIX)
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn caller(state: &State, session: &Session) -> Option<Caller> {
 
 impl IdentityManager {
     /// Returns the caller behind the token of an undeclared role's session.
-    pub fn undeclared_session(
+    pub(crate) fn undeclared_session(
         &self,
         access_key: &str,
         token: &str,

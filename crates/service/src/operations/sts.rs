@@ -26,9 +26,11 @@ use crate::identities::{
 };
 use crate::{RequestContext, Service, ServiceError};
 
+mod lasting;
 mod options;
 mod trust;
 
+pub use lasting::is_unverified_token;
 pub use trust::{Applicant, WebIdentityClaims};
 
 /// The minimum session duration, in seconds.
@@ -68,6 +70,8 @@ pub struct AssumeRoleInput {
     pub external_id: Option<String>,
     /// Who asks for the session.
     pub applicant: Applicant,
+    /// Whether the session outlives a reset. Only `KeyrumCreateSession` can set it.
+    pub is_lasting: bool,
     /// The session's access key ID, if another emulator has chosen it. Clients cannot set it.
     pub access_key: Option<String>,
     /// Whether another emulator has the role, for example from a CloudFormation stack. Clients cannot set it.
@@ -246,6 +250,14 @@ impl RoleRequest<'_> {
         Ok(role)
     }
 
+    fn principal(&self, role: &Role) -> SessionPrincipal {
+        SessionPrincipal::Role {
+            name: role.name.clone(),
+            id: role.id.clone(),
+            session: self.session.to_owned(),
+        }
+    }
+
     /// Checks the session's policies, and returns their packed size.
     fn check_session_policies(&self, state: &State) -> Result<Option<u32>, StsError> {
         options::check_policy_arns(state, self.account, &self.options)?;
@@ -383,15 +395,17 @@ impl Service {
             request.options.source_identity.clone(),
             request.token_bytes_min,
         );
-        let name = request.session;
-        let principal = SessionPrincipal::Role {
-            name: role.name.clone(),
-            id: role.id.clone(),
-            session: name.to_owned(),
+        let (name, input) = (request.session, request.input);
+        let session = self.new_role_session(request.principal(role), request);
+        let credentials = if input.is_lasting {
+            TemporaryCredentials::new(session, token_bytes_min, |session| {
+                lasting::token(input, session)
+            })
+        } else {
+            self.issue_credentials(state, session, token_bytes_min)?
         };
-        let session = self.new_role_session(principal, request);
         Ok(AssumeRoleOutput {
-            credentials: self.issue_credentials(state, session, token_bytes_min)?,
+            credentials,
             arn: role.session_arn(self.region().partition(), name),
             assumed_role_id: format!("{}:{name}", role.id),
             packed_policy_percent,
