@@ -121,9 +121,9 @@ impl Group {
                     // The proposal's time is far ahead of the Region's clock, so this attempt had no effect. Confirm
                     // the jump and retry. An earlier attempt with an unknown outcome remains unknown.
                     let accepted_by_operator = false;
-                    let confirmed = self
-                        .confirm_clock(proposal.now, deadline, accepted_by_operator)
-                        .await;
+                    let confirmed =
+                        Box::pin(self.confirm_clock(proposal.now, deadline, accepted_by_operator))
+                            .await;
                     proposal.now = confirmed.map_err(|error| unknown_if_sent(sent, error))?;
                 }
                 Err(Refusal::OutcomeUnknown) => return Err(ProposeError::OutcomeUnknown),
@@ -344,7 +344,9 @@ impl Group {
                 pause = FIRST_RETRY_PAUSE;
                 continue;
             };
-            let attempt = self.submit_to(leader, &proposal, deadline, span, &mut traceparent);
+            // Pinned here, or the future would hold a copy at each level that takes it by value.
+            let attempt =
+                std::pin::pin!(self.submit_to(leader, &proposal, deadline, span, &mut traceparent));
             let Some(response) = until_new_leader(&mut leaders, attempt).await else {
                 // A new leader was elected, but the previous one may have appended the proposal.
                 *sent = true;

@@ -109,6 +109,8 @@ impl LogClient {
     }
 
     /// Proposes a caller's command, and returns the events that it caused.
+    ///
+    /// Every write moves this future, so it and the functions below box their rare paths.
     pub(crate) async fn propose(
         &self,
         ctx: &RequestContext,
@@ -124,7 +126,7 @@ impl LogClient {
         command: Command,
     ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
         if ctx.dry_run {
-            return Err(self.dry_run_on_latest(ctx, &command).await);
+            return Err(Box::pin(self.dry_run_on_latest(ctx, &command)).await);
         }
         if let Some(feature) = feature_gate::required_by(&command) {
             Box::pin(self.require_feature(feature)).await?;
@@ -208,23 +210,27 @@ impl LogClient {
             .into());
         }
         drop(state);
-        let retry = may_need_resealing.then(|| (caller.clone(), command.clone()));
+        let retry = may_need_resealing.then(|| Box::new((caller.clone(), command.clone())));
         // Keep the command's policies, so that an error can point to a position in them.
         let policies = PolicyTexts::of(&command);
         let mut applied = group.propose(caller, now, command).await?;
-        if let (
-            Err(Refusal::DomainKeyRetired { active_version, .. }),
-            Some((caller, mut command)),
-        ) = (&applied.outcome, retry)
+        if let (&Err(Refusal::DomainKeyRetired { active_version, .. }), Some(retry)) =
+            (&applied.outcome, retry)
         {
-            let account = caller.as_ref().map(|caller| caller.account);
-            if self
-                .secrets
-                .reseal_command(&mut command, account, *active_version)
-                .await
-            {
-                applied = group.propose(caller, now, command).await?;
-            }
+            let resealed = Box::pin(async move {
+                let (caller, mut command) = *retry;
+                let account = caller.as_ref().map(|caller| caller.account);
+                if self
+                    .secrets
+                    .reseal_command(&mut command, account, active_version)
+                    .await
+                {
+                    group.propose(caller, now, command).await
+                } else {
+                    Ok(applied)
+                }
+            });
+            applied = resealed.await?;
         }
         note_entry(&applied);
         match applied.outcome {
