@@ -230,6 +230,51 @@ async fn explanations_cover_the_second_region() {
     app.expect(&(list + " --condition aws:SourceIp=127.0.0.1"), 0, "DENIED");
 }
 
+/// Catches a record that lacks the statement with which the new primary Region denied a move, or names an earlier one.
+#[tokio::test]
+async fn the_record_of_a_move_has_the_second_regions_statement() {
+    let app = App::start().await;
+    let created = app
+        .call("CreateKey", &json!({ "MultiRegion": true }))
+        .await
+        .json();
+    let key = &created["KeyMetadata"]["KeyId"];
+    app.call(
+        "ReplicateKey",
+        &json!({ "KeyId": key, "ReplicaRegion": "eu-west-3" }),
+    )
+    .await;
+    for sid in ["First", "Second"] {
+        app.expect("test settle", 0, "");
+        let policy = json!({ "Statement": [
+            { "Effect": "Allow", "Principal": { "AWS": "000000000000" }, "Action": "kms:*", "Resource": "*" },
+            { "Sid": sid, "Effect": "Deny", "Principal": "*", "Action": "kms:UpdatePrimaryRegion", "Resource": "*" },
+        ]});
+        let put = RawRequest::kms(
+            "PutKeyPolicy",
+            json!({ "KeyId": key, "Policy": policy.to_string() }).to_string(),
+        );
+        assert_eq!(
+            send_signed(&app.dev, &app.session, ("eu-west-3", "kms"), put)
+                .await
+                .status,
+            200
+        );
+        app.call(
+            "UpdatePrimaryRegion",
+            &json!({ "KeyId": key, "PrimaryRegion": "eu-west-3" }),
+        )
+        .await;
+        let replica = format!("eu-west-3:000000000000:key/{}", key.as_str().unwrap());
+        app.expect(
+            "test calls",
+            0,
+            &format!("{replica} is denied by statement 2 ({sid}) of the key policy"),
+        );
+    }
+    app.expect("policy explain app Decrpyt", 1, "did you mean Decrypt?");
+}
+
 /// Catches a script that cannot act as a service's role, or that gets the root user's permissions instead of the role's.
 #[test]
 fn a_script_acts_as_a_role_that_trusts_a_service() {

@@ -32,6 +32,7 @@ pub use history::search::{HistoryFilter, HistoryMatches, HistorySearch, HistoryS
 pub use history::{HistoryEntry, HistoryOrigin};
 pub use membership::MembershipError;
 pub use membership::voters::Voters;
+pub use multi_region::denied_moves::{DescribeDenial, MoveId};
 pub use multi_region::wire_types::{Delivery, IdentityProgress, Receipt, Receiver, Undelivered};
 pub use propose::{ProposalResult, ProposeError};
 pub use reads::{ReadError, ReadMode};

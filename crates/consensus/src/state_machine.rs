@@ -15,7 +15,9 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 use keyrum_peers::codec;
 use keyrum_runtime::{Blocking, lock, span_time};
-use keyrum_state::{Applied, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State};
+use keyrum_state::{
+    Applied, AuthorizationTrace, Command, Event, FEATURE_LEVEL_SUPPORTED, Proposal, State,
+};
 use keyrum_store::{LogRow, Store};
 use keyrum_types::{LogIndex, NodeId, Region, Switches};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -94,6 +96,27 @@ impl StateMachine {
         Ok((machine, shared))
     }
 
+    /// Applies a proposal. If it delivers a primary move that is denied here, keeps the check.
+    fn apply_traced(
+        &self,
+        state: &mut State,
+        proposal: &Proposal,
+        index: LogIndex,
+    ) -> io::Result<Applied> {
+        if !matches!(
+            proposal.command,
+            Command::Deliver(_) | Command::DeliverWithBacklog(_)
+        ) {
+            return apply_proposal(state, proposal, self.switches);
+        }
+        let mut trace = AuthorizationTrace::default();
+        let applied = trace.observe(|| apply_proposal(state, proposal, self.switches))?;
+        if let Some(check) = trace.denial {
+            lock(&self.shared.denied_moves).record(index, &applied, *check);
+        }
+        Ok(applied)
+    }
+
     /// Applies a batch of entries under one lock. Returns the last applied index and the result of each entry.
     fn apply_batch(
         &self,
@@ -105,6 +128,7 @@ impl StateMachine {
         let mut live = self.shared.lock_for_update();
         let mut denials = lock(&self.shared.denials);
         denials.expire(live.index());
+        lock(&self.shared.denied_moves).expire(live.index());
         for DecodedEntry {
             id,
             payload,
@@ -115,7 +139,7 @@ impl StateMachine {
             let result = match payload {
                 Payload::Blank => None,
                 Payload::Proposal(proposal) => {
-                    let applied = apply_proposal(&mut live.state, &proposal, self.switches)?;
+                    let applied = self.apply_traced(&mut live.state, &proposal, id.index)?;
                     if proposal.request.node == self.shared.node {
                         denials.record(id.index, &proposal, &applied, &live.state);
                     }

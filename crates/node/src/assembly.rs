@@ -5,6 +5,7 @@
 //! nodes share this code: a [`World`] gives a node its time, randomness, network and threads, and the simulator
 //! supplies its own.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ mod startup_checks;
 mod startup_files;
 mod storage;
 
-use listeners::{clients_world, listen, wait_for_ports};
+use listeners::{check_address, clients_world, listen, wait_for_ports};
 
 pub use blueprint::Blueprint;
 pub use error::NodeError;
@@ -64,8 +65,8 @@ const PREVIOUS_PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const DOMAIN_KEY_FINGERPRINT: &str = "domain-key";
 
 /// Returns the root certificates that attestation documents must chain to.
-pub fn attestation_roots(topology: &Topology) -> Result<AttestationRoots, NodeError> {
-    let Some(file) = &topology.attestation_root else {
+pub fn attestation_roots(file: Option<&Path>) -> Result<AttestationRoots, NodeError> {
+    let Some(file) = file else {
         return Ok(AttestationRoots::default());
     };
     let invalid = |cause: String| NodeError::AttestationRoot {
@@ -158,6 +159,26 @@ impl RunningNode {
         let storage = storage.clone();
         Box::pin(async move {
             let blueprint = read_blueprint::read(storage, world, data_dir, topology, name, unlock)?;
+            check_address(name, blueprint.api.0.ip())?;
+            Self::assemble(blueprint).await
+        })
+    }
+
+    /// Starts a node whose listeners and peers are on a network that exists only in `world`. The node's address and
+    /// ports need not be available on this host.
+    pub fn start_in_private<'a>(
+        world: &'a World,
+        data_dir: &'a DataDir,
+        topology: &'a Topology,
+        name: &'a NodeName,
+        unlock: &'a Unlock,
+    ) -> StartFuture<'a> {
+        Box::pin(async move {
+            let storage = Storage::for_node(world, data_dir, topology, name);
+            let mut blueprint =
+                read_blueprint::read(storage, world, data_dir, topology, name, unlock)?;
+            blueprint.peers_world = world.clone();
+            blueprint.ports.clear();
             Self::assemble(blueprint).await
         })
     }
@@ -202,6 +223,7 @@ impl RunningNode {
         let (name, world, storage) = (blueprint.name, blueprint.world, blueprint.storage);
         let (cluster_id, faults) = (blueprint.group.cluster_id, storage.faults.clone());
         let rule_follower = storage.rule_follower.clone();
+        group.describe_denied_moves(keyrum_server::explain::describe_denied_move);
         // Start the KMS service and the audit records.
         let service = Service::new_multi_region(
             group.clone(),

@@ -53,8 +53,8 @@ pub struct CallDecision {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Denial {
-    /// The policy action, such as `kms:ReEncryptTo`. `None`, like `resource` and `policy`, if this node evaluated no
-    /// policy: the key or the role does not exist, or another Region denied the call.
+    /// The policy action, such as `kms:ReEncryptTo`. `None`, like `resource` and `policy`, if the key or the role does
+    /// not exist, or if another Region denied the call and did not say why in time.
     pub action: Option<String>,
     /// The resource's ARN, or `*`.
     pub resource: Option<String>,

@@ -1,16 +1,18 @@
 //! Sends and serves the RPCs between Regions.
 //!
 //! A *courier* is the task on a Region's leader that delivers messages to a remote Region. A node of
-//! another Region may only deliver messages, and query whether the *identities* (the declared accounts, users and
-//! roles) have been sent to its Region; every other RPC is rejected. This module does not interpret the messages. It
+//! another Region may only deliver messages, and query the feature level, why its primary move was denied, and whether
+//! the identities have been sent to it; every other RPC is rejected. This module does not interpret the messages. It
 //! passes them to the [`Receiver`] that the service registers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use keyrum_peers::{RpcKind, codec};
-use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Feature};
+use keyrum_runtime::lock;
+use keyrum_state::{Caller, FEATURE_LEVEL_SUPPORTED, Feature};
 use keyrum_types::{NodeId, Region};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::ReadMode;
 use crate::group::{Group, Inner};
+use crate::multi_region::denied_moves::{DescribeDenial, MoveId};
 use crate::multi_region::wire_types::{
     Delivery, Extension, IdentityProgress, Receipt, Receiver, Undelivered,
 };
@@ -111,6 +114,35 @@ impl Group {
             .await
     }
 
+    /// Lets other Regions query why this Region denied their primary moves.
+    pub fn describe_denied_moves(&self, describe: DescribeDenial) {
+        lock(&self.inner.shared.denied_moves).describe = Some(describe);
+    }
+
+    /// Queries another Region for its description of a move that it has just denied.
+    pub async fn denial_of_move(
+        &self,
+        region: &Region,
+        id: MoveId,
+        caller: &Caller,
+        timeout: Duration,
+    ) -> Option<String> {
+        let query = Extension::DenialQuery(id, Box::new((caller.clone(), caller.details.clone())));
+        let (request, writes) = ((Delivery::probe(0), query), 0);
+        // The node that sent the response has applied the request, but others may not have yet.
+        let call = |node| {
+            Box::pin(self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout))
+        };
+        let calls = Vec::from_iter(self.nodes_of(region).into_iter().map(call));
+        if calls.is_empty() {
+            return None;
+        }
+        select_ok(calls)
+            .await
+            .ok()
+            .map(|(description, _)| description)
+    }
+
     /// Sends an RPC to one node of another Region, and returns its response. Until then, its `writes` count as
     /// unresolved.
     async fn call_region<Q: Serialize + Sync, A: DeserializeOwned>(
@@ -164,6 +196,15 @@ pub(crate) async fn handle_cross_region_rpc(
     match extension {
         None => {}
         Some(Extension::Backlog(backlog)) => delivery.backlog = Some(backlog),
+        Some(Extension::DenialQuery(id, caller)) => {
+            let denied = lock(&inner.shared.denied_moves).take(&from, id);
+            let (check, describe) = denied.ok_or("this node has no record of that denial")?;
+            let (caller, details) = *caller;
+            return Ok(codec::encode(&describe(
+                check,
+                &Caller { details, ..caller },
+            )));
+        }
         Some(Extension::LevelQuery) => {
             let state = Group { inner }.read(ReadMode::Linearizable).await;
             let state = state.map_err(|error| error.to_string())?;

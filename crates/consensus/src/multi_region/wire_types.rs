@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use keyrum_peers::codec::{self, CodecError};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::{IdentityBacklog, Message};
+use keyrum_state::{Caller, CallerDetails, IdentityBacklog, Message};
 use keyrum_types::{Region, SealedMaterial};
 use serde::{Deserialize, Serialize};
+
+use crate::multi_region::denied_moves::MoveId;
 
 /// A batch of messages from the sending Region's outbox. An empty batch is a probe that queries the receiver's
 /// progress.
@@ -37,6 +39,9 @@ pub(crate) enum Extension {
     Backlog(IdentityBacklog),
     /// Follows an empty delivery, and requests the Region's feature level instead of a receipt.
     LevelQuery,
+    /// Follows an empty delivery, and requests the description of a denied primary move instead of a receipt. A
+    /// caller's encoding omits its details.
+    DenialQuery(MoveId, Box<(Caller, CallerDetails)>),
 }
 
 impl Delivery {

@@ -14,7 +14,7 @@ use keyrum_types::LogIndex;
 pub(crate) const APPLY_WAIT: Duration = Duration::from_secs(1);
 
 /// For how many further entries a denial is kept. That bounds the memory of the old states.
-const KEPT_FOR_ENTRIES: u64 = 512;
+pub(crate) const KEPT_FOR_ENTRIES: u64 = 512;
 
 /// The recent denials that nobody has asked about yet, oldest first.
 #[derive(Default)]

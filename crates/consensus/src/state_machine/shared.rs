@@ -14,6 +14,7 @@ use keyrum_state::{Digest, State};
 use keyrum_types::{LogIndex, NodeId};
 use tokio::sync::watch;
 
+use crate::multi_region::denied_moves::DeniedMoves;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::reads::recent_views::RecentViews;
 use crate::state_machine::denials::RecentDenials;
@@ -51,6 +52,7 @@ pub(crate) struct SharedState {
     pub(crate) key_count: AtomicU64,
     pub(super) node: NodeId,
     pub(crate) denials: Mutex<RecentDenials>,
+    pub(crate) denied_moves: Mutex<DeniedMoves>,
     /// The highest start number that the state has recorded for this node, or 0 if there is none. A start number
     /// identifies one run of a node.
     pub(crate) newest_start_number: AtomicU64,
@@ -128,6 +130,7 @@ impl SharedState {
             last_applied: Mutex::new(live.last_applied),
             live: Mutex::new(live),
             denials: Mutex::default(),
+            denied_moves: Mutex::default(),
             applying: AtomicBool::new(false),
             view: ArcSwapOption::empty(),
             index: AtomicU64::new(index),

@@ -4,11 +4,13 @@
 //! A question is the body of `POST /explain`. It contains every member (request parameter) and condition key that
 //! authorization reads, but no plaintext, ciphertext, token or password.
 
+use std::time::Duration;
+
 use hyper::body::Bytes;
 use keyrum_authz::DeniedReason;
 use keyrum_service::{CUSTOM_MATERIAL_TAG, CallTrace, Service};
-use keyrum_state::{Caller, KeyRef};
-use keyrum_types::key_arn;
+use keyrum_state::{Caller, DeniedCheck, KeyRef};
+use keyrum_types::{Operation, key_arn};
 use serde_json::{Map, Value, json};
 
 use super::{DryRunResult, Explanation, SESSION_POLICIES, report};
@@ -25,6 +27,9 @@ const MEMBERS_BYTES_MAX: usize = 64 * 1024;
 /// The most lines of advice in a record, and the most bytes of each of its texts. The record travels in a header.
 const ADVICE_LINES_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 1024;
+
+/// How long to wait for another Region's description of its denial, in addition to the link's latency.
+const OTHER_REGION_WAIT: Duration = Duration::from_millis(500);
 
 /// A call that has failed with AccessDeniedException.
 #[expect(missing_docs, reason = "the names and types say what the fields are")]
@@ -48,8 +53,27 @@ pub struct ExplainedDenial {
 }
 
 impl DeniedCall {
+    /// Returns the new primary Region's description of its denial, if this call reached that Region.
+    async fn denial_by_new_primary(&self, service: &Service) -> Option<(Denial, Explanation)> {
+        let id = self.trace.requested_move()?;
+        let request: Value = serde_json::from_slice(&self.body).ok()?;
+        let region = request["PrimaryRegion"].as_str()?.parse().ok()?;
+        let text = service
+            .group()
+            .denial_of_move(&region, id, &self.caller, OTHER_REGION_WAIT)
+            .await?;
+        let (denial, mut explanation): (Denial, Explanation) = serde_json::from_str(&text).ok()?;
+        explanation.region = service.region().to_string();
+        explanation.message = Some(self.error.message.to_string());
+        for advice in &mut explanation.advice {
+            *advice = format!("In {region}: {advice}");
+        }
+        Some((denial, explanation))
+    }
+
     pub(crate) async fn explain(self, service: &Service) -> ExplainedDenial {
         let (group, caller) = (service.group(), &self.caller);
+        let by_new_primary = self.denial_by_new_primary(service).await;
         let mut trace = match self.trace.denied_entry() {
             Some(index) => group.trace_denied_entry(index).await.unwrap_or_default(),
             None => self.trace.authorization,
@@ -59,25 +83,27 @@ impl DeniedCall {
             check.evidence.resource == "*"
                 && check.evidence.denied == Some(DeniedReason::NoResourceBasedPolicy)
         });
-        let mut denial = match &trace.denial {
-            Some(check) => report::denial(&check.state, caller, &check.evidence),
-            None => Denial {
-                reason: self.error.message.to_string(),
-                ..Denial::default()
-            },
+        let (mut denial, mut explanation) = match (by_new_primary, trace.denial) {
+            (Some(described), _) => described,
+            (None, Some(check)) => describe(*check, self.operation, caller, self.error),
+            (None, None) => {
+                let denial = Denial {
+                    reason: self.error.message.to_string(),
+                    ..Denial::default()
+                };
+                let result = DryRunResult {
+                    outcome: Err(self.error),
+                    evidence: Vec::new(),
+                };
+                (
+                    denial,
+                    report::explanation(&group.state(), self.operation, caller, &result),
+                )
+            }
         };
-        let (state, evidence) = match trace.denial {
-            Some(check) => (check.state.into(), vec![check.evidence]),
-            None => (group.state(), Vec::new()),
-        };
-        let result = DryRunResult {
-            outcome: Err(self.error),
-            evidence,
-        };
-        let mut explanation = report::explanation(&state, self.operation, caller, &result);
         let arn = trace
             .key
-            .map(|key| key_arn(state.region(), key.account, key.id));
+            .map(|key| key_arn(service.region(), key.account, key.id));
         explanation.question = Some(question(self.operation, caller, &self.body, arn));
         denial.advice = explanation
             .advice
@@ -99,6 +125,31 @@ impl DeniedCall {
             key: trace.key,
         }
     }
+}
+
+fn describe(
+    check: DeniedCheck,
+    operation: &OperationModel,
+    caller: &Caller,
+    error: ApiError,
+) -> (Denial, Explanation) {
+    let denial = report::denial(&check.state, caller, &check.evidence);
+    let result = DryRunResult {
+        outcome: Err(error),
+        evidence: vec![check.evidence],
+    };
+    (
+        denial,
+        report::explanation(&check.state, operation, caller, &result),
+    )
+}
+
+/// Describes this Region's denial of a primary move, for the node that received the request.
+pub fn describe_denied_move(check: DeniedCheck, caller: &Caller) -> String {
+    let mut operations = Model::get().operations().iter();
+    let operation = operations.find(|operation| operation.id == Operation::UpdatePrimaryRegion);
+    let error = ApiError::client("AccessDeniedException", "");
+    json!(operation.map(|operation| describe(check, operation, caller, error))).to_string()
 }
 
 /// Returns the question for a denied request. Its `omitted` member lists the request members that may affect the

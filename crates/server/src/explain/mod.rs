@@ -23,7 +23,7 @@ use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use self::denied::{DeniedCall, ExplainedDenial};
+pub use self::denied::{DeniedCall, ExplainedDenial, describe_denied_move};
 pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
 use crate::admin::identities::identity_of;
 use crate::backend::Backend;
@@ -184,10 +184,15 @@ fn find_operation(text: &str) -> Result<&'static OperationModel, String> {
     let mut operations = Model::get().operations().iter();
     let matching = operations.find(|operation| normalize(operation.name) == normalized);
     matching.ok_or_else(|| {
-        format!(
-            "KMS has no operation {text:?}; use an API operation name such as Encrypt or \
-             CreateGrant"
-        )
+        let known = Model::get()
+            .operations()
+            .iter()
+            .map(|operation| operation.name);
+        let hint = match keyrum_types::similar_names(name, known)[..] {
+            [] => "use an API operation name such as Encrypt or CreateGrant".to_owned(),
+            ref similar => format!("did you mean {}?", similar.join(", ")),
+        };
+        format!("KMS has no operation {text:?}; {hint}")
     })
 }
 

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::operations::lifecycle::missing_event;
 use crate::operations::metadata::KeyMetadata;
 use crate::operations::tag::check_tag_characters;
-use crate::request::call_trace::note_entry;
+use crate::request::call_trace::{note_entry, note_move};
 use crate::request::resolve::AccountScope;
 use crate::{RequestContext, Service, ServiceError};
 
@@ -254,6 +254,9 @@ impl Service {
         if events.is_empty() {
             // A concurrent request has already moved the primary there.
             return Ok(());
+        }
+        if let Some(Event::FamilyChanged { family, .. }) = events.last() {
+            note_move(family.stamp);
         }
         if has_audit_details {
             ctx.trace.record_log_index(applied.index);

@@ -9,8 +9,8 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 
-use keyrum_consensus::{ProposalResult, ReadMode};
-use keyrum_state::{AuthorizationTrace, KeyRef, Refusal};
+use keyrum_consensus::{MoveId, ProposalResult, ReadMode};
+use keyrum_state::{AuthorizationTrace, KeyRef, Refusal, Stamp};
 use keyrum_types::LogIndex;
 
 /// The state on which a call was decided.
@@ -35,11 +35,12 @@ struct Notes {
     view: Option<UsedView>,
     written_key: Option<KeyRef>,
     denied_entry: Option<LogIndex>,
+    requested_move: Option<Stamp>,
 }
 
 thread_local! {
     /// The notes of the call that is being polled. Nothing reads what is written outside of a traced call.
-    static NOTES: Cell<Notes> = const { Cell::new(Notes { view: None, written_key: None, denied_entry: None }) };
+    static NOTES: Cell<Notes> = const { Cell::new(Notes { view: None, written_key: None, denied_entry: None, requested_move: None }) };
 }
 
 impl CallTrace {
@@ -71,6 +72,21 @@ impl CallTrace {
     pub fn denied_entry(&self) -> Option<LogIndex> {
         self.notes.denied_entry
     }
+
+    /// Returns the primary move that the call has requested from another Region.
+    pub fn requested_move(&self) -> Option<MoveId> {
+        Some(MoveId {
+            key: self.notes.written_key?,
+            at: self.notes.requested_move?,
+        })
+    }
+}
+
+pub(crate) fn note_move(at: Stamp) {
+    NOTES.set(Notes {
+        requested_move: Some(at),
+        ..NOTES.get()
+    });
 }
 
 pub(crate) fn note_view(view: UsedView) {
@@ -88,5 +104,6 @@ pub(crate) fn note_entry(applied: &ProposalResult) {
         view: Some(UsedView::Read(ReadMode::Linearizable)),
         written_key: events.find_map(|event| event.keys().first().copied()),
         denied_entry: is_denied.then_some(applied.index),
+        requested_move: None,
     });
 }
