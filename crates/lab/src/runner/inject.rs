@@ -58,8 +58,6 @@ enum Undo {
         drops_packets: bool,
         /// The nodes to restart, because the fault may have stopped them.
         nodes_to_restart: Vec<NodeName>,
-        /// Whether the fault counts as effective even if its node never noticed it. A disk that is full at once does.
-        is_presumed_effective: bool,
         /// The fault number of the part that the endpoint implements.
         api_fault_number: Option<u64>,
     },

@@ -92,10 +92,15 @@ impl DiskFaults {
         found.map_or(0, |fault| fault.affected_operations)
     }
 
-    /// Returns whether the next write that extends a file will fail.
+    /// Returns whether the next write that extends a file will fail. The node acts on that, so it counts as an effect.
     fn is_full(&self) -> bool {
-        let full = |fault: &ActiveFault| matches!(fault.fault, DiskFault::Full { after } if fault.allowed_operations >= after);
-        self.lock().iter().any(full)
+        let is_full = |fault: &&mut ActiveFault| matches!(fault.fault, DiskFault::Full { after } if fault.allowed_operations >= after);
+        let mut active = self.lock();
+        let Some(fault) = active.iter_mut().find(is_full) else {
+            return false;
+        };
+        fault.affected_operations = fault.affected_operations.max(1);
+        true
     }
 
     /// Applies the active faults to an operation: returns their error, or sleeps for their delay.

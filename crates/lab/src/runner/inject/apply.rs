@@ -191,7 +191,6 @@ impl ScenarioInjector {
         api_fault: Option<ApiFaultInjection>,
         is_rule: bool,
     ) -> Result<Undo, Failure> {
-        let is_presumed_effective = matches!(faults[..], [(_, Fault::DiskFull { after: 0 })]);
         let stopping = faults.iter().filter(|(_, fault)| fault.stops_node());
         let nodes_to_restart = stopping.map(|(node, _)| node.clone()).collect();
         let targets = faults
@@ -214,7 +213,6 @@ impl ScenarioInjector {
             targets,
             drops_packets,
             nodes_to_restart,
-            is_presumed_effective,
             api_fault_number,
         })
     }

@@ -41,7 +41,6 @@ impl ScenarioInjector {
                 node_fault_numbers,
                 drops_packets,
                 nodes_to_restart,
-                is_presumed_effective,
                 api_fault_number,
                 ..
             } => {
@@ -60,7 +59,7 @@ impl ScenarioInjector {
                     )
                     .await;
                 }
-                let mut stopped = is_presumed_effective;
+                let mut stopped = false;
                 for node in &nodes_to_restart {
                     let status = observer::node_status(&self.data_dir, node).await;
                     stopped |= status.is_none_or(|status| status.stopped.is_some());
