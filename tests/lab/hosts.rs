@@ -67,6 +67,25 @@ fn a_host_loses_power_and_a_leader_is_isolated() {
     assert!(experiment.replay.ends_with(" --hosts"));
 }
 
+/// Catches a fault for one key that misses the lab's own clients, because the nodes on other hosts do not trust them.
+#[test]
+fn a_fault_selects_a_key_on_hosts() {
+    if !can_use_network_namespaces() {
+        return;
+    }
+    let scenario = r#"title = "x"
+script = """
+key = us-east-1 CreateKey
+fault answer ThrottlingException DescribeKey --key $key
+us-east-1 DescribeKey KeyId=$key attempts=1 => not-executed
+"""
+[topology]
+regions = 1
+"#;
+    let (output, ..) = run_scenario(scenario, &["--hosts"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
 /// Catches an application that can add or remove nodes under `--hosts`, which would change a Region's members but not
 /// the hosts.
 #[test]

@@ -9,13 +9,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_control::Failure;
-use keyrum_control::discovery::RunningCluster;
+use keyrum_control::discovery::{RunningCluster, load_operator};
 use keyrum_control::faults::FaultInjector;
+use keyrum_control::host::proxy::routes;
 use keyrum_control::supervisor::protocol::{Reply, Request};
+use keyrum_endpoint::ProxyTarget;
 use keyrum_node::data::DataDir;
-use keyrum_peers::NodeName;
-use keyrum_server::http::ProxyToken;
-use keyrum_types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
@@ -103,17 +102,12 @@ pub fn update_cluster_map(cluster_map: &ClusterMap, data_path: &Path) {
     cluster_map.set(nodes);
 }
 
-/// Reads a node's proxy token. With `--hosts`, only the node's own host has it.
-fn proxy_token(data_path: &Path, region: &str, id: NodeId) -> Option<ProxyToken> {
-    let data_dir = DataDir::read(data_path)
-        .ok()
-        .filter(|dir| !dir.record().is_multi_host())?;
-    let node = NodeName {
-        region: region.parse().ok()?,
-        id,
-    };
-    let token = std::fs::read_to_string(data_dir.admin_token_file(&node)).ok()?;
-    Some(ProxyToken::from_admin_token(&token))
+/// Returns the endpoint's route to the node at `addr`, with its token or, between hosts, its certificate.
+fn trusted_route(data_path: &Path, addr: &str) -> Option<ProxyTarget> {
+    let data_dir = DataDir::read(data_path).ok()?;
+    let routes = routes(&data_dir, load_operator(&data_dir).ok()?.as_ref());
+    let mut routes = routes.into_iter().flat_map(|(_, routes)| routes);
+    routes.find(|route| route.addr == addr && (route.token.is_some() || route.mutual_tls.is_some()))
 }
 
 /// A running cluster. Dropping it kills its supervisor process.
@@ -177,9 +171,9 @@ impl Cluster {
 
     /// Returns a map of the nodes' API addresses, with the Regions in the given order.
     pub(super) fn cluster_map(&self, regions: &[String]) -> Rc<ClusterMap> {
-        let (path, names) = (self.data_dir.clone(), regions.to_vec());
+        let path = self.data_dir.clone();
         let cluster_map = ClusterMap::new(regions.to_vec())
-            .with_proxy_tokens(move |at| proxy_token(&path, &names[at.region], at.node));
+            .with_trusted_routes(move |addr| trusted_route(&path, &addr));
         update_cluster_map(&cluster_map, &self.data_dir);
         Rc::new(cluster_map)
     }

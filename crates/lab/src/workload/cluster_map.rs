@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use keyrum_endpoint::ProxyTarget;
 use keyrum_endpoint::api_faults::ApiFaults;
-use keyrum_server::http::ProxyToken;
 use keyrum_types::NodeId;
 
 /// Identifies a node within the cluster, by its Region and its node ID.
@@ -37,8 +37,8 @@ impl fmt::Display for NodeLocation {
     }
 }
 
-/// Returns the token with which a proxy authenticates to a node, if it is known.
-type ProxyTokens = Box<dyn Fn(NodeLocation) -> Option<ProxyToken>>;
+/// Returns the route on which the node at an address trusts a proxy, if its credentials are known.
+type TrustedRoutes = Box<dyn Fn(String) -> Option<ProxyTarget>>;
 
 /// The Regions of a cluster and the addresses of their current nodes.
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub struct ClusterMap {
     pub api_faults: Arc<ApiFaults>,
     nodes: RefCell<BTreeMap<NodeLocation, String>>,
     version: Cell<u64>,
-    pub(super) proxy_tokens: Option<ProxyTokens>,
+    pub(super) trusted_routes: Option<TrustedRoutes>,
 }
 
 impl ClusterMap {
@@ -62,11 +62,11 @@ impl ClusterMap {
     }
 
     /// Lets clients ask the nodes for the names of a request's key and caller, by which API faults select requests.
-    pub fn with_proxy_tokens(
+    pub fn with_trusted_routes(
         mut self,
-        token_of: impl Fn(NodeLocation) -> Option<ProxyToken> + 'static,
+        route_to: impl Fn(String) -> Option<ProxyTarget> + 'static,
     ) -> Self {
-        self.proxy_tokens = Some(Box::new(token_of));
+        self.trusted_routes = Some(Box::new(route_to));
         self
     }
 

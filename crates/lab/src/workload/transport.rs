@@ -78,15 +78,14 @@ impl ClientHost {
                     .into_iter()
                     .map(|node| NodeLocation { region, node });
                 let nodes = locations.filter_map(|location| {
-                    // Without its token, a node would execute a request for names, so it must get none.
-                    let token = if asks_names {
-                        Some(cluster.proxy_tokens.as_ref()?(location)?)
-                    } else {
-                        None
-                    };
+                    let addr = cluster.address(location)?;
+                    // A node would execute a request for names from an untrusted client, so it must get none.
+                    if asks_names {
+                        return cluster.trusted_routes.as_ref()?(addr);
+                    }
                     Some(ProxyTarget {
-                        addr: cluster.address(location)?,
-                        token,
+                        addr,
+                        token: None,
                         mutual_tls: None,
                     })
                 });

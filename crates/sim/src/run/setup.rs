@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_checkers::LEFT_BEHIND;
+use keyrum_endpoint::ProxyTarget;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::mechanisms;
 use keyrum_lab::runner::left_behind;
@@ -372,10 +373,15 @@ impl RunSetup<'_> {
         let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
         let phase = Rc::new(Cell::new(Phase::Load));
         let recording = Recording::new(recorder(self));
-        let cluster_map = Rc::new(
-            ClusterMap::new(self.region_names())
-                .with_proxy_tokens(|_| Some(ProxyToken::from_admin_token(cluster::CLUSTER))),
-        );
+        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(
+            |addr| {
+                Some(ProxyTarget {
+                    addr,
+                    token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)),
+                    mutual_tls: None,
+                })
+            },
+        ));
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         let shared_machines = Rc::new(RefCell::new(machines.to_vec()));
         let workload_context = WorkloadContext {
