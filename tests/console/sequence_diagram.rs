@@ -14,8 +14,21 @@ const STEP_IS_IN_VIEW: &str =
   return one.contains(document.elementFromPoint(right - 8, bottom - 8));
 })";
 
+/// Whether an action's message is in the window and clear of the diagram, wherever the page is scrolled to.
+const MESSAGE_AVOIDS_DIAGRAM: &str = "(async () => {
+  for (const block of ['end', 'center', 'start']) {
+    document.querySelector('.sequence').scrollIntoView({ block });
+    await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+    const [message, diagram] = ['#said', '.sequence'].map((one) => document.querySelector(one).getBoundingClientRect());
+    const isVisible = message.height > 0 && message.top >= 0 && message.bottom <= innerHeight;
+    if (!isVisible || (message.bottom > diagram.top && message.top < diagram.bottom)) return false;
+  }
+  return true;
+})()";
+
 /// Catches a diagram that differs from the logs while a primary moves, and Hold, Step or Cut link buttons that have no
-/// effect. Also catches protocol entries that are not collapsed under the request that caused them.
+/// effect. Also catches protocol entries that are not collapsed under the request that caused them, and a message
+/// that covers the diagram.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_moves_step_by_step_across_a_cut_link() {
     let dev = small_cluster().await;
@@ -36,6 +49,8 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
     page.expect_text_in("#banners", "A hold is active").await;
     page.press("Move the primary…").await;
     page.confirm().await;
+    // A message stays while it has the focus.
+    page.evaluate("named('button', 'Close this message').focus()");
     page.expect_text_in(".interregnum", "No primary since")
         .await;
     page.expect_text_in(DIAGRAM, "(held)").await;
@@ -45,6 +60,11 @@ async fn a_primary_moves_step_by_step_across_a_cut_link() {
         [role(&other_client).await, role(&europe).await],
         ["REPLICA", "REPLICA"]
     );
+    for (width, height, dark) in [(400, 700, true), (1280, 900, false)] {
+        page.browser.set_viewport(width, height, dark);
+        page.wait_until("an uncovered diagram", MESSAGE_AVOIDS_DIAGRAM)
+            .await;
+    }
 
     // Step delivers one message, but not while the link is cut.
     page.press("Cut link").await;

@@ -5,7 +5,7 @@ import { fill, h, redraw } from './dom.js';
 import { cutLink, cutsBetween, heal, hold, holds, step } from './faults.js';
 import { sequenceDiagram } from './sequence.js';
 import { cluster, regionNames, subscribe, unavailable } from './store.js';
-import { card, legend, queryError } from './widgets.js';
+import { card, keepUncovered, legend, queryError } from './widgets.js';
 
 /** @import { History, keyHistory } from './history.js' */
 /** @import { Result } from './store.js' */
@@ -27,6 +27,8 @@ export function protocolCard(history, id, signal) {
   const controls = h('div', { class: 'menu acts', role: 'group', 'aria-label': 'Protocol controls' });
   const note = h('div');
   const viewport = h('div', { class: 'sequence', tabIndex: 0, role: 'group', 'aria-label': 'Sequence diagram' });
+  const stage = h('div', { class: 'stage' }, controls, note, viewport);
+  keepUncovered(stage, signal);
   /** @type {Result<History>} */
   let result = {};
   let drawArrows = () => {};
@@ -101,7 +103,7 @@ export function protocolCard(history, id, signal) {
 
   return card('Multi-Region protocol', [
     h('p', { class: 'soft' }, 'Each box is a committed entry of a Region’s Raft log. To walk through a replication or a change of the primary, choose Hold, start the change, and then Step through the held messages.'),
-    controls, note, viewport,
+    stage,
     legend('Legend of the sequence diagram', [
       ['request', 'Command'], ['entry', 'Applied message'], ['delivered', 'Delivered message'], ['undelivered', 'Undelivered message'], ['band', 'No primary'],
     ]),

@@ -118,7 +118,7 @@ export function commandBox(command) {
     fill(code, text.split(/(?<= )(--[a-z-]{1,34})/).map((part, nth) => (nth % 2 ? h('span', null, part) : part)));
     const variables = new Set([...text.matchAll(/"\$\{([A-Z_]+):\?\}"|os\.environ\["([A-Z_]+)"\]/g)].map((match) => match[1] ?? match[2]));
     const file = /=fileb:\/\/(\w+)|=open\("(\w+)"/.exec(text);
-    fill(hint, variables.size > 0 && `First export ${[...variables].join(' and ')} in your terminal. `, file && `The command reads binary data from the file “${file[1] ?? file[2]}”.`);
+    fill(hint, variables.size > 0 && `First export ${new Intl.ListFormat('en-GB').format(variables)} in your terminal. `, file && `The command reads binary data from the file “${file[1] ?? file[2]}”.`);
     for (const [nth, button] of choices.entries()) button.setAttribute('aria-pressed', String(tools[nth] === chosenTool));
   };
   const choices = tools.map((tool) => h('button', {
@@ -130,6 +130,34 @@ export function commandBox(command) {
   }, tool));
   draw();
   return h('div', { class: 'command' }, h('div', null, h('span', { class: 'soft' }, 'Equivalent command'), choices, copyButton('the command', () => text)), code, hint);
+}
+
+/** The space around an action's message, and the height of its first line, in pixels. */
+const [MESSAGE_GAP, MESSAGE_HEIGHT_MIN] = [16, 52];
+
+/**
+ * Keeps the messages of actions from covering an element. A message that does not fit below the element goes to the
+ * side that has more room, and scrolls if that is too little.
+ * @param {HTMLElement} element
+ * @param {AbortSignal} signal
+ */
+export function keepUncovered(element, signal) {
+  const box = byId('said');
+  const place = () => {
+    const { top, bottom } = element.getBoundingClientRect();
+    const [above, below] = [top, innerHeight - bottom].map((room) => room - 2 * MESSAGE_GAP);
+    const isInTheWay = !signal.aborted && top < innerHeight && below < box.scrollHeight;
+    box.style.bottom = isInTheWay && above > Math.max(below, MESSAGE_HEIGHT_MIN) ? `${innerHeight - top + MESSAGE_GAP}px` : '';
+    box.style.maxHeight = isInTheWay ? `${Math.max(above, below, MESSAGE_HEIGHT_MIN)}px` : '';
+  };
+  // An observer must not resize its own target within a frame.
+  const observer = new ResizeObserver(() => requestAnimationFrame(place));
+  for (const observed of [box, document.body]) observer.observe(observed);
+  for (const event of ['scroll', 'resize']) addEventListener(event, place, { signal });
+  signal.addEventListener('abort', () => {
+    observer.disconnect();
+    place();
+  });
 }
 
 let hideTimer = 0;
