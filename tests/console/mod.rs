@@ -8,12 +8,14 @@ mod commands;
 mod concurrent_writes;
 mod decisions;
 mod external_material;
+mod faults;
 mod keys;
 mod live_updates;
 mod navigation;
 mod overhead;
 mod page;
 mod processes;
+mod roles;
 mod sequence_diagram;
 
 use aws_sdk_kms::Client;
@@ -50,6 +52,12 @@ async fn cluster_with_identities() -> Dev {
         "/../cluster-config/identities.toml"
     );
     Dev::start(&["--ephemeral", "--nodes", "1", "--identities", file]).await
+}
+
+/// Like [`small_cluster`], with the example CDK app. Its role `orders` may use `alias/orders` only in the first Region.
+async fn cluster_with_cdk_app() -> Dev {
+    let app = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cdk-app/cdk.out");
+    Dev::start(&["--ephemeral", "--nodes", "1", "--seed", app]).await
 }
 
 /// Returns the address of a key's page.

@@ -1,10 +1,10 @@
 // The Cluster page: the Regions, their nodes and leaders, the messages between them, and buttons that inject faults.
 
 import { fill, h, redraw, setText, svg } from './dom.js';
-import { actOnNode, advanceClocks, delay, endLag, endOutage, faultsIn, healAll, isolate, outages, startLag, startOutage, throttle } from './faults.js';
-import { clock, count, duration, many } from './format.js';
+import { actOnNode, advanceClocks, delay, endLag, endOutage, faultsIn, heal, healAll, isolate, outages, startLag, startOutage, throttle } from './faults.js';
+import { clock, count, duration, many, sentence } from './format.js';
 import { leaderOf, quorumLoss, roleOf } from './health.js';
-import { lanes, moments, seconds, shownMs, writesPerSecond } from './moments.js';
+import { activeFaults, lanes, moments, outagePeriods, seconds, shownMs, writesPerSecond } from './moments.js';
 import { address } from './route.js';
 import { cluster, subscribe } from './store.js';
 import { timeAxis, timePosition, timeline } from './timeline.js';
@@ -29,16 +29,19 @@ const NODE_ACTIONS = [
 ];
 
 /**
- * Draws a node's roles over the last minutes.
+ * Draws a node's roles over the last minutes, and shades the outages of its Region.
  * @param {Element} strip
  * @param {string} name
  */
 function drawLane(strip, name) {
   const x = (/** @type {number} */ at) => timePosition(at, cluster.now);
-  fill(strip, (lanes.get(name) ?? []).map(({ from, to, part }) => {
+  const span = (/** @type {number} */ from, to = cluster.now) => ({ x: `${x(from)}%`, width: `${Math.max(0.1, x(to) - x(from))}%` });
+  const roles = (lanes.get(name) ?? []).map(({ from, to, part }) => {
     const height = part === 'leader' ? 16 : part === 'follower' || part === 'learner' ? 2 : 8;
-    return svg('rect', { x: `${x(from)}%`, width: `${Math.max(0.1, x(to) - x(from))}%`, y: 11 - height / 2, height, class: part });
-  }));
+    return svg('rect', { ...span(from, to), y: 11 - height / 2, height, class: part });
+  });
+  const periods = outagePeriods.filter(({ region, to = cluster.now }) => name.startsWith(`${region}/`) && x(to) > 0);
+  fill(strip, roles, periods.map(({ from, to }) => svg('rect', { ...span(from, to), height: '100%', class: 'outage' })));
 }
 
 /**
@@ -142,23 +145,49 @@ function regionCard({ name, nodes }) {
 }
 
 /**
+ * Returns the list of active faults, and of killed and paused nodes. It always has a line, so that the first fault moves
+ * no button below it.
+ * @param {AbortSignal} signal
+ */
+function faultList(signal) {
+  const list = h('ul', { class: 'faults rows' });
+  let shown = '';
+  subscribe(() => {
+    const faults = [...activeFaults].sort(([one], [other]) => one - other);
+    const down = cluster.regions.flatMap(({ name, nodes }) => nodes
+      .filter(({ condition }) => ['killed', 'paused'].includes(condition))
+      .map(({ id, condition }) => [`${name}/${id}`, condition]));
+    const current = JSON.stringify([faults, down]);
+    if (shown === current) return;
+    shown = current;
+    const lines = faults.map(([number, words]) => h('li', null,
+      h('span', null, h('b', { class: 'bad' }, `Fault ${number}`), ` ${words}`),
+      smallAction('Heal', `fault ${number}`, () => heal([number], `Fault ${number} is cleared`))));
+    lines.push(...down.map(([node, condition]) => h('li', null,
+      h('span', null, h('b', { class: 'bad' }, sentence(condition)), ` ${node}`),
+      smallAction('Heal', node, () => actOnNode(condition === 'paused' ? 'resume' : 'restart', node)))));
+    redraw(list, lines.length ? lines : h('li', { class: 'soft' }, 'None'));
+  }, signal);
+  return card('Active faults', list);
+}
+
+/**
  * @param {HTMLElement} main
  * @param {Route} route
  */
 export function clusterView(main, { signal }) {
   const regions = h('div', { class: 'regions' });
   const events = h('ol', null, h('li', { class: 'soft' }, 'No events yet. Kill the leader to watch an election.'));
-  const faults = h('ul', { class: 'faults' });
-  const faultsCard = card('Active faults', faults);
   const requests = timeline();
   const roles = legend('Legend of the node timelines', [
     ['leader', 'Leader'], ['follower', 'Follower or learner'], ['candidate', 'Candidate, or leader without a quorum'], ['paused', 'Paused'], ['killed', 'Killed or stopped'],
+    ['outage', 'Injected outage'],
   ]);
   fill(main,
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Cluster'),
       h('button', { type: 'button', class: 'acts', onclick: advanceClocks }, 'Advance the clocks…'),
       h('button', { type: 'button', id: 'heal', class: 'acts', onclick: healAll }, 'Heal all')),
-    regions, faultsCard,
+    faultList(signal), regions,
     card('Events in the last ten minutes', h('div', { class: 'moments', role: 'log', tabIndex: 0, 'aria-label': 'Cluster events' }, events)));
 
   /** @type {ReturnType<typeof regionCard>[]} */
@@ -182,8 +211,6 @@ export function clusterView(main, { signal }) {
       requests.update(now);
       drawnAt = now;
     }
-    faultsCard.hidden = !cluster.faults.length;
-    setLines(faults, cluster.faults.map(({ node, what }) => `${node}: ${what}`));
     if (listed === moments[0]) return;
     const known = listed ? moments.indexOf(listed) : -1;
     if (known < 0) fill(events);

@@ -54,11 +54,11 @@ export const quoted = (text) => (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(text) ? tex
 const dashed = (/** @type {string} */ name) => name.replace(/(?<=[a-z0-9])(?=[A-Z])/g, '-').toLowerCase();
 
 /** Returns an identity's credentials, by the names of their environment variables. @param {Identity} signer */
-const credentials = ({ accessKey, secret, session }) => ({
-  AWS_ACCESS_KEY_ID: accessKey,
-  AWS_SECRET_ACCESS_KEY: secret === PUBLIC_SECRET ? PUBLIC_SECRET : new Variable('SECRET_ACCESS_KEY'),
+const credentials = ({ accessKey, secret, session, role }) => ({
+  AWS_ACCESS_KEY_ID: role ? new Variable('ACCESS_KEY_ID') : accessKey,
+  AWS_SECRET_ACCESS_KEY: secret === PUBLIC_SECRET && !role ? PUBLIC_SECRET : new Variable('SECRET_ACCESS_KEY'),
   // An empty value hides the session token of a real account.
-  AWS_SESSION_TOKEN: session ? new Variable('SESSION_TOKEN') : '',
+  AWS_SESSION_TOKEN: session || role ? new Variable('SESSION_TOKEN') : '',
 });
 
 /**

@@ -1,11 +1,11 @@
 // A form that encrypts and decrypts with a key. For a multi-Region key, it can use any Region of the family.
 
 import { InputFile, kmsCommand } from './commands.js';
-import { openModal } from './dialog.js';
+import { afterReading, openModal } from './dialog.js';
 import { fill, h } from './dom.js';
 import { outages } from './faults.js';
 import { many } from './format.js';
-import { RequestError, kms, requestError } from './server.js';
+import { RequestError, kms, requestError, show } from './server.js';
 import { unavailable } from './store.js';
 import { pairs } from './whatif.js';
 import { commandBox, field } from './widgets.js';
@@ -86,3 +86,22 @@ export function encryptAndDecrypt({ region: own, metadata }) {
   dialog.addEventListener('close', () => running.abort());
   (saved ? ciphertext : plaintext).focus();
 }
+
+/**
+ * Opens the form for an identity that may not call DescribeKey, as is usual for an application's role. The key's
+ * properties then come from the key list.
+ * @param {Subject} subject
+ */
+export const encryptWithoutMetadata = ({ region, key: arn }) => afterReading(async (signal) => {
+  const [account, id] = [arn.split(':')[4], arn.split('/')[1]];
+  const { keys } = await show('keys', { region, ids: id }, signal);
+  const key = keys.find((/** @type {any} */ listed) => listed.account === account);
+  if (key?.usage !== 'ENCRYPT_DECRYPT') throw new RequestError(`${arn} is not a key for encryption.`);
+  const members = key.family?.members.map((/** @type {any} */ member) => ({ Region: member.region, Arn: arn.replace(region, member.region) }));
+  const metadata = {
+    KeyId: id, Arn: arn, KeySpec: key.spec,
+    EncryptionAlgorithms: key.spec === 'SM2' ? ['SM2PKE'] : ['RSAES_OAEP_SHA_1', 'RSAES_OAEP_SHA_256'],
+    MultiRegionConfiguration: members && { PrimaryKey: members[0], ReplicaKeys: members.slice(1) },
+  };
+  encryptAndDecrypt({ region, key: arn, metadata });
+});

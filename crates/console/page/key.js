@@ -4,6 +4,7 @@ import { addAlias, addTag, deleteAlias, editDescription, editRotation, menu, rem
 import { kmsCommand } from './commands.js';
 import { perform } from './dialog.js';
 import { fill, h, redraw, setText } from './dom.js';
+import { encryptWithoutMetadata } from './encrypt.js';
 import { date } from './format.js';
 import { keyHistory, newestEntry } from './history.js';
 import { grantInWords, rotationInWords, tagInWords } from './key-details.js';
@@ -198,14 +199,15 @@ export function keyView(main, route) {
 
   watch(metadataQuery(region, subject.key), (result) => {
     const metadata = result.value;
-    fill(failure, queryError(result), result.error?.code === 'AccessDeniedException' && h('p', null,
+    const isDenied = result.error?.code === 'AccessDeniedException';
+    fill(failure, queryError(result), isDenied && h('p', { class: 'about' },
       `This key belongs to account ${account}. To see its details, choose “Acting as” above, and enter an identity that its policy allows.`));
     fill(state, metadata && badge(metadata.KeyState));
     if (!metadata) {
       details?.abort();
       [details, memberRegions] = [undefined, ''];
       setText(title, id);
-      redraw(actions);
+      redraw(actions, isDenied && h('button', { type: 'button', onclick: () => encryptWithoutMetadata(subject) }, 'Encrypt and decrypt…'));
       redraw(parts);
       redraw(moreParts);
       return;

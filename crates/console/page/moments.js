@@ -12,8 +12,8 @@ import { leaderOf, roleOf } from './health.js';
  *   faults: { at_ms: number, was: Fault[] }[], calls: Second[], data_directory: string, control_api: boolean,
  *   startable_regions?: string[] }} Minutes
  *
- * One holder's part of an active fault. `with` names the other ends of a network fault.
- * @typedef {{ node: string, what: string, number: number, kind: string, with: string | { these: string[] } | null }} Fault
+ * One holder's part of an active fault. `with` names the other ends of a network fault, and `summary` describes all parts.
+ * @typedef {{ node: string, summary: string, number: number, kind: string, with: string | { these: string[] } | null }} Fault
  *
  * The requests of one second. `half_ms` is their p50 latency, and `most_ms` their p99.
  * @typedef {{ at_ms: number, done: number, refused: number, failed: number, half_ms: number | null, most_ms: number | null }} Second
@@ -42,6 +42,12 @@ export const shownMs = (now) => Math.min(SHOWN_MS, Math.max(SHOWN_FIRST_MS, now 
 /** @type {Map<string, Stretch[]>} */
 export const lanes = new Map();
 
+/** The description of each active fault, by its number. @type {Map<number, string>} */
+export const activeFaults = new Map();
+
+/** The injected outages, oldest first. An active one has no end. @type {{ number: number, region: string, from: number, to?: number }[]} */
+export const outagePeriods = [];
+
 /** How far each Region's log had come in the last seconds. @type {Map<string, { at: number, applied: number }[]>} */
 const logs = new Map();
 const RATED_MS = 6000;
@@ -68,8 +74,8 @@ const EVENTS = {
 
 /** Forgets what the page has seen: the server remembers it. */
 export function forget() {
-  for (const known of [lanes, led, faults, logs]) known.clear();
-  moments.length = seconds.length = 0;
+  for (const known of [lanes, led, activeFaults, logs]) known.clear();
+  moments.length = seconds.length = outagePeriods.length = 0;
   began = 0;
 }
 
@@ -105,28 +111,31 @@ export function record(report, since) {
   }
   seconds.push(...report.calls);
   while (seconds.length && seconds[0].at_ms <= now - SHOWN_MS) seconds.shift();
+  while ((outagePeriods[0]?.to ?? now) <= now - SHOWN_MS) outagePeriods.shift();
   moments.length = Math.min(moments.length, REMEMBERED);
 }
-
-/** The active faults, by number. @type {Map<number, string>} */
-const faults = new Map();
 
 /**
  * @param {Fault[]} report
  * @param {number} now
  */
 function recordFaults(report, now) {
-  for (const [number, words] of faults) {
+  for (const [number, words] of activeFaults) {
     if (report.some((fault) => fault.number === number)) continue;
-    faults.delete(number);
+    activeFaults.delete(number);
+    for (const period of outagePeriods.filter((other) => other.number === number)) period.to ??= now;
     add(now, `${words}: cleared`, false);
   }
-  for (const { number, what } of report) {
-    if (faults.has(number)) continue;
-    const nodes = new Set(report.filter((fault) => fault.number === number).map(({ node }) => node));
-    const words = `${[...nodes].join(', ')}: ${what}`;
-    faults.set(number, words);
-    add(now, words, true);
+  // An outage lasts until its fault is cleared, even if the nodes that report it are killed.
+  const outageOf = (/** @type {number} */ number) => outagePeriods.find((period) => period.number === number && !period.to);
+  for (const { number, kind, node } of report) {
+    if (kind === 'outage' && !outageOf(number)) outagePeriods.push({ number, region: node.split('/')[0], from: now });
+  }
+  for (const { number, summary } of report) {
+    const outage = outageOf(number);
+    const words = outage ? `Outage of ${outage.region}: ${summary}` : summary;
+    if (!activeFaults.has(number)) add(now, words, true);
+    activeFaults.set(number, words);
   }
 }
 

@@ -193,8 +193,8 @@ export async function follow(view, query, onEvent, onError, end) {
 }
 
 /**
- * The credentials that sign the page's KMS requests.
- * @typedef {{ accessKey: string, secret: string, session: string }} Identity
+ * The credentials that sign the page's KMS requests. With the ARN of a `role`, they only obtain that role's sessions.
+ * @typedef {{ accessKey: string, secret: string, session: string, role?: string }} Identity
  */
 
 /** The secret of the default identity, which Keyrum does not check. */
@@ -202,6 +202,9 @@ export const PUBLIC_SECRET = 'test';
 
 /** @type {Identity} */
 export const identity = { accessKey: 'test', secret: PUBLIC_SECRET, session: '' };
+
+/** Returns whether credentials are real, and not a made-up access key. @param {Identity} signer */
+export const hasSecret = ({ secret, session }) => secret !== PUBLIC_SECRET || session !== '';
 
 const utf8 = new TextEncoder();
 const hex = (/** @type {ArrayBuffer} */ bytes) => Array.from(new Uint8Array(bytes), (byte) => byte.toString(16).padStart(2, '0')).join('');
@@ -246,7 +249,7 @@ async function sign({ region, service, headers, body, signer: { accessKey, secre
 }
 
 /** @param {ApiRequest} request */
-async function call(request) {
+async function signAndSend(request) {
   const response = await send('api', { method: 'POST', headers: await sign(request), body: request.body, signal: request.signal }, request.writes);
   const body = await parse(response, request.writes);
   if (response.ok) return body;
@@ -257,6 +260,45 @@ async function call(request) {
     transient: response.status >= 500 || code === 'ThrottlingException',
   });
 }
+
+/** The errors for a session that has expired, or that a reset has erased. The request was not executed. */
+const SESSION_ENDED = /^(ExpiredToken|InvalidClientTokenId|UnrecognizedClient)/;
+
+/** The latest role session, and the identity that it was created for. @type {{ owner: string, signer: Identity } | undefined} */
+let roleSession;
+
+/**
+ * Sends a request as its signer, or as the signer's role, whose session it creates and renews.
+ * @param {ApiRequest} request
+ * @returns {Promise<any>}
+ */
+async function call(request) {
+  const { role, ...own } = request.signer;
+  if (!role) return signAndSend(request);
+  const owner = JSON.stringify(request.signer);
+  try {
+    if (roleSession?.owner === owner) return await signAndSend({ ...request, signer: roleSession.signer });
+  } catch (error) {
+    if (!SESSION_ENDED.test(requestError(error).code)) throw error;
+  }
+  /** @type {Record<string, string>} */
+  const action = hasSecret(own) ? { Action: 'AssumeRole', RoleArn: role } : { Action: 'KeyrumCreateSession', Role: role };
+  const response = await sts(request.region, { ...action, RoleSessionName: 'console' }, own);
+  const { AccessKeyId: accessKey, SecretAccessKey: secret, SessionToken: session } = response.AssumeRoleResponse.AssumeRoleResult.Credentials;
+  roleSession = { owner, signer: { accessKey, secret, session } };
+  return signAndSend({ ...request, signer: roleSession.signer });
+}
+
+/**
+ * Calls an STS action.
+ * @param {string} region
+ * @param {Record<string, string>} parameters
+ * @param {Identity} signer
+ */
+const sts = (region, parameters, signer) => call({
+  region, service: 'sts', body: String(new URLSearchParams({ ...parameters, Version: '2011-06-15' })), signer,
+  headers: { accept: 'application/json', 'content-type': 'application/x-www-form-urlencoded' },
+});
 
 /**
  * Calls a KMS operation. Reads are linearizable whatever the cluster's read mode is, because writes are based on them.
@@ -277,8 +319,7 @@ export const kms = (region, operation, input, signal) => call({
  * @returns {Promise<{ Account: string, Arn: string }>}
  */
 export async function whoAmI(region, signer = identity) {
-  const headers = { accept: 'application/json', 'content-type': 'application/x-www-form-urlencoded' };
-  const response = await call({ region, service: 'sts', headers, body: 'Action=GetCallerIdentity&Version=2011-06-15', signer });
+  const response = await sts(region, { Action: 'GetCallerIdentity' }, signer);
   return response.GetCallerIdentityResponse.GetCallerIdentityResult;
 }
 

@@ -112,19 +112,7 @@ impl Backend {
     async fn view(&self, view: &str, query: &Query) -> JsonResult {
         match view {
             "cluster" => Ok(json!({ "regions": self.sample().await?.full_json() })),
-            "faults" => {
-                let faults = self.controller.faults().await?.faults.into_iter();
-                let faults = faults.map(|fault| {
-                    json!({
-                        "node": fault.holder,
-                        "what": fault.description,
-                        "number": fault.number,
-                        "kind": fault.fault,
-                        "with": fault.details["with"],
-                    })
-                });
-                Ok(json!({ "faults": faults.collect::<Vec<_>>() }))
-            }
+            "faults" => self.faults().await,
             "keys" => {
                 let admin = self.best_node(&region_parameter(query)?).await?;
                 Ok(json!(admin.keys(query).await?))
@@ -202,6 +190,24 @@ impl Backend {
             }
             _ => Err(not_found(action)),
         }
+    }
+
+    /// Returns each holder's part of each active fault, with a `summary` of the whole fault.
+    async fn faults(&self) -> JsonResult {
+        let report = self.controller.faults().await?;
+        let summaries = report.summaries();
+        let parts = report.faults.iter().map(|part| {
+            let whole = summaries.iter().find(|whole| whole.number == part.number);
+            json!({
+                "node": part.holder,
+                "what": part.description,
+                "number": part.number,
+                "kind": part.fault,
+                "with": part.details["with"],
+                "summary": whole.map(|whole| &whole.description),
+            })
+        });
+        Ok(json!({ "faults": parts.collect::<Vec<_>>() }))
     }
 
     /// Returns the status of every node.

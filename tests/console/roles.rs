@@ -1,0 +1,67 @@
+//! Tests the console's role picker.
+
+use serde_json::json;
+
+use super::client::Client;
+use super::{Page, cluster_with_cdk_app, cluster_with_identities};
+
+/// Opens the identity dialog, and picks a role once it is offered.
+async fn pick(page: &mut Page, arn: &str) {
+    page.press("Acting as").await;
+    let is_picked = format!("enter('Role', '{arn}') && named('select', 'Role').value === '{arn}'");
+    page.wait_until(arn, &is_picked).await;
+}
+
+/// Catches a role that is not offered, that cannot try a key without DescribeKey, or whose requests fail or become the
+/// root user's after a reload or a reset.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_picked_role_outlasts_a_reload_and_a_reset() {
+    let dev = cluster_with_cdk_app().await;
+    let Some(mut page) = Page::open(&dev, "/#/keys") else {
+        return;
+    };
+    pick(&mut page, "arn:aws:iam::000000000000:role/orders").await;
+    page.confirm().await;
+    page.reload();
+    page.expect_text("Acting as role/orders").await;
+    page.press("alias/orders").await;
+    page.press("Encrypt and decrypt").await;
+    page.enter("Plaintext", "hello").await;
+    Client::of(&dev).control("POST", "reset", json!({})).await;
+    page.press_button("Encrypt").await;
+    page.expect_text("Encrypted 5 bytes in us-east-1").await;
+    page.expect_text("export ACCESS_KEY_ID, SECRET_ACCESS_KEY and SESSION_TOKEN")
+        .await;
+    page.enter("Region", "eu-west-1").await;
+    page.press("Decrypt").await;
+    page.expect_text_in("dialog", "assumed-role/orders/console is not authorized")
+        .await;
+
+    page.press("Close").await;
+    pick(&mut page, "").await;
+    page.confirm().await;
+    page.expect_text_in(".title", "Enabled").await;
+    page.assert_no_errors();
+}
+
+/// Catches a picker that ignores a role's trust policy, or the credentials of the user whom it trusts.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_role_that_trusts_a_user_needs_that_user() {
+    let dev = cluster_with_identities().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    pick(&mut page, "arn:aws:iam::444455556666:role/deploy").await;
+    page.submit().await;
+    page.expect_text_in("dialog .trouble", "trust").await;
+    page.enter("Access key ID", "AKIAIOSFODNN7EXAMPLE").await;
+    page.enter(
+        "Secret access key",
+        "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
+    )
+    .await;
+    page.confirm().await;
+    page.expect_text_in("#said", "assumed-role/deploy/console")
+        .await;
+    page.assert_no_errors();
+}
