@@ -272,7 +272,11 @@ async fn the_record_of_a_move_has_the_second_regions_statement() {
             &format!("{replica} is denied by statement 2 ({sid}) of the key policy"),
         );
     }
-    app.expect("policy explain app Decrpyt", 1, "did you mean Decrypt?");
+    app.expect(
+        "policy explain app Decrpyt --region us-east-1",
+        1,
+        "did you mean Decrypt?",
+    );
 }
 
 /// Catches a script that cannot act as a service's role, or that gets the root user's permissions instead of the role's.
