@@ -28,7 +28,7 @@ SCENARIO ?= cluster-config/experiments/all-faults.toml
 .PHONY: long-parity long-faults long-procedures long-clients long-releases long-simulations long-packages
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
-run: tools
+run: $(if $(KEYRUM),,tools)
 	$(if $(KEYRUM),,$(CARGO) build --release --package keyrum)
 	@exec $(or $(KEYRUM),$(TARGET)/release/keyrum) dev $(ARGS)
 
