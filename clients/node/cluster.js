@@ -10,6 +10,7 @@ const { hasStatus, request } = require('./control.js');
 const { expireSessions } = require('./credentials.js');
 const { endpointVariables } = require('./environment.js');
 const { KeyrumError, forwardWarnings, warn } = require('./errors.js');
+const { assertFailover } = require('./failover.js');
 const { auditDirectory, extractRole } = require('./flags.js');
 const { findProgram } = require('./program.js');
 const { report } = require('./report.js');
@@ -21,12 +22,12 @@ const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./ser
 const { PendingWarnings } = require('./warnings.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
-/** @import { Session, Workload } from './index.js' */
+/** @import { FailoverOptions, Session, Workload } from './index.js' */
 
 /** How many ended fault scopes a report shows. */
 const ENDED_FAULTS_SHOWN = 10;
 
-const OPTIONS = ['regions', 'nodes', 'enforceIam', 'flags', 'program', 'startLimit'];
+const OPTIONS = ['regions', 'nodes', 'seedFiles', 'seedParameters', 'enforceIam', 'flags', 'program', 'startLimit'];
 
 /**
  * The private parts of each cluster that its fixture drives.
@@ -751,9 +752,28 @@ class Cluster {
     return this.#request('POST', 'step');
   }
 
+  /**
+   * Returns the ARN of a template's key, alias, role, user or managed policy.
+   * @param {string} logicalId `Key` or `STACK.Key`.
+   * @param {string} [region] The Region to prefer if keys or aliases of several Regions have the logical ID.
+   * @returns {Promise<string>}
+   */
+  async arn(logicalId, region) {
+    return (await this.#request('POST', 'resolve', { name: logicalId, region })).arn;
+  }
+
   /** Waits until all writes have propagated to every node. Fails under a lag, an outage or a hold of all keys. */
   async settle() {
     await this.#request('POST', 'settle');
+  }
+
+  /**
+   * Asserts that every use of a key survives the loss of a Region, as `keyrum failover check` does. Rejects with an
+   * `AssertionError` if a use breaks or is unchecked, and with a `KeyrumError` if a name matches nothing.
+   * @param {FailoverOptions} [options]
+   */
+  async assertFailover(options = {}) {
+    await assertFailover(this.endpoint, options);
   }
 
   /**

@@ -7,7 +7,7 @@ export function auditDirectory(flags: string[]): string | undefined;
  * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
  * @param {import('./index.js').Options} options
  */
-export function devFlags({ regions, nodes, enforceIam, flags }: import("./index.js").Options): string[];
+export function devFlags({ regions, nodes, seedFiles, seedParameters, enforceIam, flags }: import("./index.js").Options): string[];
 /**
  * Returns the role in `--role` or KEYRUM_ROLE, which the package applies itself, and the other flags.
  * @param {string[]} flags

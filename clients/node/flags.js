@@ -63,9 +63,11 @@ function extractRole(flags) {
  * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
  * @param {import('./index.js').Options} options
  */
-function devFlags({ regions = [], nodes = 1, enforceIam = false, flags = [] }) {
+function devFlags({ regions = [], nodes = 1, seedFiles = [], seedParameters = {}, enforceIam = false, flags = [] }) {
   const all = ['--nodes', String(nodes)];
   if (regions.length > 0) all.push('--regions', regions.join(','));
+  all.push(...[seedFiles].flat().map((file) => `--seed-file=${file}`));
+  all.push(...Object.entries(seedParameters).map(([name, value]) => `--seed-parameter=${name}=${value}`));
   if (!extract(flags, '--data').value) all.push('--ephemeral');
   if (enforceIam && !flags.includes('--enforce-iam')) all.push('--enforce-iam');
   return [...all, ...extractRole(flags).others];

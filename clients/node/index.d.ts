@@ -10,13 +10,28 @@ export type Node = {
     pid: number;
 };
 /**
- * The addresses of the cluster's endpoint and nodes.
+ * A CloudFormation stack, with its resources by logical ID.
+ */
+export type Stack = {
+    name: string;
+    region: string;
+    account: string;
+    outputs: Record<string, string>;
+    resources: Record<string, {
+        type: string;
+        id: string;
+        arn: string;
+    }>;
+};
+/**
+ * The addresses of the cluster's endpoint and nodes, and its stacks if it has loaded templates.
  */
 export type Facts = {
     endpoint: string;
     regions: Record<string, {
         nodes: Node[];
     }>;
+    stacks?: Stack[];
 };
 export type Options = {
     /**
@@ -28,12 +43,21 @@ export type Options = {
      */
     nodes?: number | undefined;
     /**
+     * Seed files, templates or cdk.out directories, whose keys and roles exist at the
+     * start and after each reset. To choose a stack name or Region, write `STACK@REGION=FILE`.
+     */
+    seedFiles?: string[] | undefined;
+    /**
+     * The parameters of the templates.
+     */
+    seedParameters?: Record<string, string> | undefined;
+    /**
      * Reject unknown roles, principals and access keys, instead of treating them as the
      * root user (default: false).
      */
     enforceIam?: boolean | undefined;
     /**
-     * Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`. `--role` has
+     * Additional flags for `keyrum dev`, such as `['--audit', 'audit']`. `--role` has
      * the effect of `Cluster.asRole`.
      */
     flags?: string[] | undefined;
@@ -108,6 +132,43 @@ export type Calls = {
      * Execute each request before injecting the fault, so that a write takes effect.
      */
     afterChange?: boolean | undefined;
+};
+/**
+ * Selects what `Cluster.assertFailover` checks.
+ */
+export type FailoverOptions = {
+    /**
+     * The Region to lose (default: each in turn).
+     */
+    lose?: string | undefined;
+    /**
+     * The Region that must take over (default: any other).
+     */
+    to?: string | undefined;
+    /**
+     * Check only these keys. Each is an ID, an ARN or an alias, and may contain `*`.
+     */
+    keys?: string[] | undefined;
+    /**
+     * Check only these principals.
+     */
+    principals?: string[] | undefined;
+    /**
+     * Check only these operations, such as `['Decrypt']`.
+     */
+    operations?: string[] | undefined;
+    /**
+     * These keys may break, such as keys that are regional on purpose.
+     */
+    acceptKeys?: string[] | undefined;
+    /**
+     * These principals may break.
+     */
+    acceptPrincipals?: string[] | undefined;
+    /**
+     * Maps a role to the role that takes over its work.
+     */
+    standby?: Record<string, string> | undefined;
 };
 /**
  * The options of `useCluster`. With `environment: false`, the fixture leaves `process.env` unchanged.

@@ -15,17 +15,26 @@ const { findProgram } = require('./program.js');
  */
 
 /**
- * The addresses of the cluster's endpoint and nodes.
- * @typedef {{ endpoint: string, regions: Record<string, { nodes: Node[] }> }} Facts
+ * A CloudFormation stack, with its resources by logical ID.
+ * @typedef {{ name: string, region: string, account: string, outputs: Record<string, string>,
+ *   resources: Record<string, { type: string, id: string, arn: string }> }} Stack
+ */
+
+/**
+ * The addresses of the cluster's endpoint and nodes, and its stacks if it has loaded templates.
+ * @typedef {{ endpoint: string, regions: Record<string, { nodes: Node[] }>, stacks?: Stack[] }} Facts
  */
 
 /**
  * @typedef {object} Options
  * @property {string[]} [regions] Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
  * @property {number} [nodes] The number of nodes in each Region (default: 1). Use 3 to test failover.
+ * @property {string[]} [seedFiles] Seed files, templates or cdk.out directories, whose keys and roles exist at the
+ *   start and after each reset. To choose a stack name or Region, write `STACK@REGION=FILE`.
+ * @property {Record<string, string>} [seedParameters] The parameters of the templates.
  * @property {boolean} [enforceIam] Reject unknown roles, principals and access keys, instead of treating them as the
  *   root user (default: false).
- * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`. `--role` has
+ * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--audit', 'audit']`. `--role` has
  *   the effect of `Cluster.asRole`.
  * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
  * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
@@ -55,6 +64,19 @@ const { findProgram } = require('./program.js');
  * @property {string} [caller] Affect only requests from this principal (a name or an ARN), account or access key ID.
  * @property {string} [region] Affect only requests in this Region.
  * @property {boolean} [afterChange] Execute each request before injecting the fault, so that a write takes effect.
+ */
+
+/**
+ * Selects what `Cluster.assertFailover` checks.
+ * @typedef {object} FailoverOptions
+ * @property {string} [lose] The Region to lose (default: each in turn).
+ * @property {string} [to] The Region that must take over (default: any other).
+ * @property {string[]} [keys] Check only these keys. Each is an ID, an ARN or an alias, and may contain `*`.
+ * @property {string[]} [principals] Check only these principals.
+ * @property {string[]} [operations] Check only these operations, such as `['Decrypt']`.
+ * @property {string[]} [acceptKeys] These keys may break, such as keys that are regional on purpose.
+ * @property {string[]} [acceptPrincipals] These principals may break.
+ * @property {Record<string, string>} [standby] Maps a role to the role that takes over its work.
  */
 
 /**

@@ -128,10 +128,15 @@ class ExplorerServer {
     } catch (cause) {
       throw new KeyrumError(`cannot attach to the cluster in KEYRUM_EXPLORE_READY_FILE: ${cause}`, { cause });
     }
+    if (options.seedFiles?.length && 'seeded' in facts && !facts.seeded) {
+      throw new KeyrumError(
+        "the test requires seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`",
+      );
+    }
     if (devFlags(options).includes('--enforce-iam') && (await acceptsUnknownKey(facts.endpoint))) {
       throw new KeyrumError(
         "the test requires IAM enforcement, but the explorer's cluster has none: " +
-          'pass --dev-arg=--enforce-iam to `keyrum lab explore`',
+          'pass --enforce-iam to `keyrum lab explore`',
       );
     }
     this.isRunning = true;

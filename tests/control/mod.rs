@@ -5,6 +5,7 @@ mod command_line;
 mod contract;
 mod controlled_cluster;
 mod decisions;
+mod deployment;
 mod deterministic;
 mod discovery;
 mod gitignore;

@@ -129,7 +129,7 @@ test('an unknown role is marked, or rejected with enforcement', async (context) 
   const [open, enforced] = [await Cluster.start(), await Cluster.start({ enforceIam: true })];
   context.after(() => Promise.all([open.stop(), enforced.stop()]));
 
-  await assert.rejects(attach(open), /--dev-arg=--enforce-iam/);
+  await assert.rejects(attach(open), /--enforce-iam/);
   assert.match(await assume(await attach(enforced)), /AccessDenied/);
   const session = await assume(open);
   const field = (/** @type {string} */ name) => session.split(new RegExp(`</?${name}>`))[1];

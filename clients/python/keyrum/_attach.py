@@ -57,7 +57,16 @@ def require_enforcement(control: ControlApi) -> None:
     if control.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", headers)[0] == http.client.OK:
         raise KeyrumError(
             "the test requires IAM enforcement, but the explorer's cluster has none: "
-            "pass --dev-arg=--enforce-iam to `keyrum lab explore`"
+            "pass --enforce-iam to `keyrum lab explore`"
+        )
+
+
+def require_seeds(facts: Mapping[str, object]) -> None:
+    """Fail if the explorer's cluster has no seed files, because a missing role would act as the root user."""
+    if facts.get("seeded") is False:
+        raise KeyrumError(
+            "the test requires seed files, but the explorer's cluster has none: "
+            "pass --seed-file to `keyrum lab explore`"
         )
 
 

@@ -18,7 +18,7 @@ from . import _flags, _process
 from ._program import KeyrumError, find_program
 
 # Flags of `keyrum dev` that the explorer accepts under the same name.
-SHARED_FLAGS = ("--regions", "--nodes", "--seed-file", "--identities", "--forward")
+SHARED_FLAGS = ("--regions", "--nodes", "--account", "--identities", "--forward")
 
 # Flags of `keyrum dev` that do not apply to the explorer's cluster. Another cluster is using the directories, and the
 # explorer has its own endpoint.
@@ -72,7 +72,8 @@ class Exploration:
 
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
     """Return the explorer arguments that configure its cluster like `keyrum dev` with these flags."""
-    arguments = []
+    seed_files, dev_flags = _flags.extract_all(dev_flags, "--seed-file")
+    arguments = _flags.for_seeds(seed_files, {})
     for name in (*SHARED_FLAGS, *OMITTED_FLAGS, *ROLE_FLAGS):
         value, dev_flags = _flags.extract(dev_flags, name)
         if value is not None and name in SHARED_FLAGS:

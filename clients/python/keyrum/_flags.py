@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 # The former name of each renamed flag, which `keyrum` still accepts.
 FORMER_NAMES = {"--seed-file": "--seed", "--output": "--report"}
@@ -13,18 +13,34 @@ ENFORCE_IAM = "--enforce-iam"
 
 def extract(flags: Sequence[str], name: str) -> tuple[str | None, list[str]]:
     """Return the last value of the flag `name`, and the other flags."""
-    value, others = None, []
+    values, others = extract_all(flags, name)
+    return values[-1] if values else None, others
+
+
+def extract_all(flags: Sequence[str], name: str) -> tuple[list[str], list[str]]:
+    """Return every value of the flag `name`, and the other flags."""
+    values, others = [], []
     remaining = iter(flags)
     for flag in remaining:
         given, equals, joined = flag.partition("=")
         matches = given in (name, FORMER_NAMES.get(name))
         if matches and equals:
-            value = joined
+            values.append(joined)
         elif matches and (following := next(remaining, None)) is not None:
-            value = following
+            values.append(following)
         else:
             others.append(flag)
-    return value, others
+    return values, others
+
+
+def for_seeds(files: Sequence[str | os.PathLike[str]], parameters: Mapping[str, str]) -> list[str]:
+    """Return the flags that load these seed files."""
+    # A single path would otherwise be taken for a sequence of characters.
+    paths = [files] if isinstance(files, (str, os.PathLike)) else files
+    return [
+        *(f"--seed-file={os.fspath(path)}" for path in paths),
+        *(f"--seed-parameter={name}={value}" for name, value in parameters.items()),
+    ]
 
 
 def with_enforcement(flags: Sequence[str], enforce_iam: bool) -> list[str]:

@@ -27,7 +27,7 @@ from ._environment import (
 )
 from ._flags import ENFORCE_IAM
 from ._program import KeyrumError
-from ._pytest_settings import USED, dev_flags, first_region, item_settings, uses_cluster, xdist_worker
+from ._pytest_settings import USED, dev_flags, first_region, item_settings, seed_files, uses_cluster, xdist_worker
 from ._redirect import default_region, is_aws, is_moto_active, prefer_selected_identity, redirect_clients
 from ._roles import Selection
 from ._types import Snapshot
@@ -138,7 +138,8 @@ class ClusterPlugin:
     @functools.cached_property
     def _cluster(self) -> Cluster:
         setting = self._config.getini
-        return Cluster(setting("keyrum_regions"), int(setting("keyrum_nodes")), flags=dev_flags(self._config))
+        seeds, flags = seed_files(self._config), dev_flags(self._config)
+        return Cluster(setting("keyrum_regions"), int(setting("keyrum_nodes")), seed_files=seeds, flags=flags)
 
     @functools.cached_property
     def _default_identity(self) -> DefaultIdentity:

@@ -14,9 +14,10 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from ._explorer import Exploration, cluster_arguments, explore, required_selectors
+from ._flags import extract, for_seeds
 from ._program import KeyrumError
 from ._pytest_rerun import rerun_command
-from ._pytest_settings import USED, dev_flags, item_settings, session_explore_args, xdist_worker
+from ._pytest_settings import USED, dev_flags, item_settings, seed_files, session_explore_args, xdist_worker
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
@@ -144,7 +145,11 @@ def _explore(item: pytest.Item) -> Exploration:
     arguments = ["--skip-fault=silence", f"--nodes={config.getini('keyrum_nodes')}"]
     if regions := config.getini("keyrum_regions"):
         arguments.append(f"--regions={','.join(regions)}")
-    arguments += [*cluster_arguments(dev_flags(config)), *item_settings(item).explore_args]
+    flags, explore_args = [*for_seeds(seed_files(config), {}), *dev_flags(config)], item_settings(item).explore_args
+    # Seed files among the explorer's own arguments replace those of the fixture.
+    if extract(explore_args, "--seed-file")[0]:
+        flags = extract(flags, "--seed-file")[1]
+    arguments += [*cluster_arguments(flags), *explore_args]
     try:
         if reports := config.getoption("keyrum_explore_reports"):
             (directory / reports).mkdir(parents=True, exist_ok=True)

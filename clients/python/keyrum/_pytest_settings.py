@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,6 +32,8 @@ def add_options(parser: pytest.Parser) -> None:
         type="bool",
         default=False,
     )
+    parser.addini("keyrum_seed_files", "Seed files and templates, relative to this file", type="args", default=[])
+    parser.addini("keyrum_seed_parameters", "Parameters of the templates, each as NAME=VALUE", type="args", default=[])
     parser.addini("keyrum_flags", "Extra `keyrum dev` flags for the keyrum_cluster fixture", type="args", default=[])
     parser.addini(
         "keyrum_environment",
@@ -83,9 +86,21 @@ def xdist_worker(config: pytest.Config) -> str | None:
     return str(config.workerinput["workerid"]) if hasattr(config, "workerinput") else None
 
 
+def seed_files(config: pytest.Config) -> list[str]:
+    """Return the fixture's seed files, with paths that do not depend on the working directory."""
+    base = config.inipath.parent if config.inipath else config.invocation_params.dir
+    files = []
+    for source in config.getini("keyrum_seed_files"):
+        match = None if (base / source).exists() else re.match(r"[^/.=]*=", source)
+        target = match.group() if match else ""
+        files.append(f"{target}{base / source[len(target) :]}")
+    return files
+
+
 def dev_flags(config: pytest.Config) -> list[str]:
-    """Return the fixture's flags for `keyrum dev`. Each pytest-xdist worker gets its own audit subdirectory."""
+    """Return the flags for `keyrum dev`, apart from `seed_files`. Each xdist worker gets its own audit subdirectory."""
     flags = _flags.with_enforcement(config.getini("keyrum_flags"), config.getini("keyrum_enforce_iam"))
+    flags += [f"--seed-parameter={parameter}" for parameter in config.getini("keyrum_seed_parameters")]
     audit, worker = _flags.setting(flags, "--audit"), xdist_worker(config)
     if audit and worker:
         return [*_flags.extract(flags, "--audit")[1], f"--audit={Path(audit, worker)}"]

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
 from . import _flags
-from ._attach import accept_failure, explorer_facts, require_enforcement, setup_calls
+from ._attach import accept_failure, explorer_facts, require_enforcement, require_seeds, setup_calls
 from ._control import ControlApi, ControlError
 from ._environment import endpoint_variables, session_variables
 from ._faults import InjectedFaults
@@ -42,7 +42,7 @@ class Cluster:
     `with` block, or call its `clear` method. Otherwise, a fault lasts until `heal`, `reset` or `restore`.
 
     Under `keyrum lab explore`, a `Cluster` attaches to the explorer's cluster and ignores its own configuration,
-    but fails to start if it requires IAM enforcement and that cluster has none.
+    but fails to start if it requires IAM enforcement or `seed_files`, and that cluster has none.
     """
 
     def __init__(
@@ -50,6 +50,8 @@ class Cluster:
         regions: Sequence[str] = (),
         nodes: int = 1,
         *,
+        seed_files: Sequence[str | os.PathLike[str]] = (),
+        seed_parameters: Mapping[str, str] | None = None,
         enforce_iam: bool = False,
         flags: Sequence[str] = (),
         program: str | os.PathLike[str] | None = None,
@@ -59,13 +61,17 @@ class Cluster:
 
         regions: Region names, by default us-east-1 and eu-west-1. Unsigned requests go to the first Region.
         nodes: the number of nodes in each Region. A Region of three nodes stays available when one is killed.
+        seed_files: seed files, templates or cdk.out directories, whose keys and roles exist at the start and after each
+            reset. To choose a stack name or Region, write `STACK=FILE`, `@REGION=FILE` or `STACK@REGION=FILE`.
+        seed_parameters: the parameters of the templates. The name `STACK:NAME` applies to one stack.
         enforce_iam: reject unknown roles, principals and access keys, instead of treating them as the root user.
-        flags: additional flags for `keyrum dev`, such as `["--seed-file", "seed.yaml"]`. `--role` has the
+        flags: additional flags for `keyrum dev`, such as `["--hold-transient", "2s"]`. `--role` has the
             effect of `as_role`.
         program: the path of the `keyrum` binary. By default, KEYRUM_BIN, this package's copy and PATH are tried.
         start_limit: the startup timeout, in seconds.
         """
-        flags = _flags.with_enforcement(flags, enforce_iam)
+        flags = [*_flags.for_seeds(seed_files, seed_parameters or {}), *_flags.with_enforcement(flags, enforce_iam)]
+        self._has_seed_files = bool(seed_files)
         role = Selection(_flags.setting(flags, "--role"), _flags.setting(flags, "--role-source-arn"))
         if role.role:
             flags = _flags.extract(_flags.extract(flags, "--role")[1], "--role-source-arn")[1]
@@ -105,6 +111,8 @@ class Cluster:
         facts = explorer_facts()
         if facts and self._enforces_iam:
             require_enforcement(ControlApi(facts["endpoint"]))
+        if facts and self._has_seed_files:
+            require_seeds(facts)
         self._facts = facts
         try:
             if self._facts is None:
@@ -358,6 +366,13 @@ class Cluster:
         """
         return self._inject(fault="hold", key=key)
 
+    def arn(self, logical_id: str, region: str | None = None) -> str:
+        """Return the ARN of a template's key, alias, role, user or managed policy, given as `Key` or `STACK.Key`.
+
+        region: the Region to prefer if keys or aliases of several Regions have the logical ID.
+        """
+        return str(self._control.request("POST", "resolve", {"name": logical_id, "region": region})["arn"])
+
     def step(self) -> Step:
         """Deliver one message between Regions inside a `hold` block, and return a description of the message."""
         return cast("Step", self._control.request("POST", "step"))
@@ -384,6 +399,42 @@ class Cluster:
             if region not in running:
                 warn(f"no call can match the Region {region}: use one of the cluster's, {', '.join(sorted(running))}")
         return cast("list[Call]", log["calls"])
+
+    def assert_failover(
+        self,
+        lose: str | None = None,
+        to: str | None = None,
+        *,
+        keys: Sequence[str] = (),
+        principals: Sequence[str] = (),
+        operations: Sequence[str] = (),
+        accept_keys: Sequence[str] = (),
+        accept_principals: Sequence[str] = (),
+        standby: Mapping[str, str] | None = None,
+    ) -> None:
+        """Assert that every use of a key survives the loss of a Region, as `keyrum failover check` does.
+
+        lose, to: the Region to lose, and the one that must take over. By default, each Region and any other.
+        keys, principals, operations: check only these. A key is an ID, an ARN or an alias, and may contain `*`.
+        accept_keys, accept_principals: these may break, such as keys that are regional on purpose.
+        standby: maps a role to the role that takes over its work.
+
+        Raises `AssertionError` with the report if a use breaks or is unchecked. Raises `KeyrumError` if a name matches
+        nothing, or if the cluster has no keys.
+        """
+        __tracebackhide__ = True
+        lists = {
+            "keys": keys,
+            "principals": principals,
+            "operations": operations,
+            "accept_keys": accept_keys,
+            "accept_principals": accept_principals,
+        }
+        selectors = {name: [value] if isinstance(value, str) else list(value) for name, value in lists.items()}
+        body = {"lose": lose, "to": to, "standby": dict(standby or {}), **selectors}
+        report = self._control.without_timeout().request("POST", "failover/check", body)
+        if report["result"] != "ok":
+            raise AssertionError(report["text"].rstrip())
 
     def faults(self) -> list[ActiveFault]:
         """Return the active faults. A fault has one entry for each node or endpoint that it was injected into."""

@@ -76,6 +76,14 @@ def test_an_sdk_retries_what_it_is_told_to() -> None:
             cluster.answer("ThrottlingException", "decrypt")
 
 
+def test_seed_files_are_required_of_the_explorer() -> None:
+    """Catches a test that the explorer runs without its roles, and therefore as the root user."""
+    program = "import keyrum; keyrum.Cluster(seed_files=['app.yaml']).start()"
+    command = [keyrum.find_program(), "lab", "explore", "--", sys.executable, "-c", program]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "pass --seed-file" in result.stdout + result.stderr
+
+
 @pytest.mark.parametrize("enforce_iam", [False, True])
 def test_an_unknown_role_is_marked_or_rejected(
     enforce_iam: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -90,7 +98,7 @@ def test_an_unknown_role_is_marked_or_rejected(
             with keyrum.Cluster(enforce_iam=True), pytest.raises(ClientError, match="AccessDenied"):
                 assume()
             return
-        with pytest.raises(keyrum.KeyrumError, match="--dev-arg=--enforce-iam"):
+        with pytest.raises(keyrum.KeyrumError, match="--enforce-iam"):
             keyrum.Cluster(enforce_iam=True).start()
         session = assume()["Credentials"]
         cluster.client(

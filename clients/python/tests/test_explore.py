@@ -224,10 +224,10 @@ def test_no_process_outlives_pytest(pytester: pytest.Pytester, how: signal.Signa
 
 def test_dev_flags_become_explorer_arguments() -> None:
     flags = "--seed s.yaml --audit=a --audit-required --tls-cert c --tls-key k --account 1 --request-quotas=0.1"
-    assert cluster_arguments(flags.split()) == [
+    assert cluster_arguments([*flags.split(), "--seed-file=b=t.yaml"]) == [
         "--seed-file=s.yaml",
-        "--dev-arg=--account",
-        "--dev-arg=1",
+        "--seed-file=b=t.yaml",
+        "--account=1",
         "--dev-arg=--request-quotas=0.1",
     ]
 

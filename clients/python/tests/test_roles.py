@@ -96,7 +96,7 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytes
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
     # A request that escapes the fixture fails here, instead of reaching AWS.
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
-    pytester.makeini(f"[pytest]\nkeyrum_enforce_iam = true\nkeyrum_flags = --seed-file '{STACK}'")
+    pytester.makeini(f"[pytest]\nkeyrum_enforce_iam = true\nkeyrum_seed_files = 'app={STACK}'")
     return pytester
 
 
@@ -144,7 +144,7 @@ print(sts.get_caller_identity()["Arn"], flush=True)
 for _ in sys.stdin:
     print(sts.get_caller_identity()["Arn"])
 """
-    with keyrum.Cluster(enforce_iam=enforce_iam, flags=[f"--seed-file={STACK}"]) as cluster, cluster.as_role("app"):
+    with keyrum.Cluster(enforce_iam=enforce_iam, seed_files=[STACK]) as cluster, cluster.as_role("app"):
         environment = {**os.environ, **cluster.environment}
         with Popen([sys.executable, "-c", code], env=environment, stdin=PIPE, stdout=PIPE, text=True) as child:
             assert child.stdout

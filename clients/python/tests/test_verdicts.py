@@ -281,7 +281,7 @@ def test_{program}_{way}_{number}(keyrum_cluster, {"unrelated" if way == "invari
 
 @pytest.fixture(autouse=True)
 def _configuration(pytester: pytest.Pytester) -> None:
-    pytester.makeini(f"[pytest]\nkeyrum_flags = --seed-file '{STACK}'\nkeyrum_regions = us-east-1")
+    pytester.makeini(f"[pytest]\nkeyrum_seed_files = '{STACK}'\nkeyrum_regions = us-east-1")
 
 
 def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:

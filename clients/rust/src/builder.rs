@@ -19,6 +19,7 @@ pub struct Builder {
     regions: Vec<String>,
     nodes: u8,
     enforce_iam: bool,
+    has_seed_files: bool,
     flags: Vec<OsString>,
 }
 
@@ -29,6 +30,7 @@ impl Builder {
             regions: Vec::new(),
             nodes: 1,
             enforce_iam: false,
+            has_seed_files: false,
             flags: Vec::new(),
         }
     }
@@ -52,6 +54,18 @@ impl Builder {
         self
     }
 
+    /// Adds a seed file, template or `cdk.out` directory, whose keys and roles exist at the start and after each reset.
+    /// To choose a stack name or Region, write `STACK=FILE`, `@REGION=FILE` or `STACK@REGION=FILE`.
+    pub fn seed_file(mut self, file: impl Into<OsString>) -> Self {
+        self.has_seed_files = true;
+        self.flag(OsString::from_iter(["--seed-file=".into(), file.into()]))
+    }
+
+    /// Sets a parameter of the templates. The name `STACK:NAME` applies to one stack.
+    pub fn seed_parameter(self, name: &str, value: &str) -> Self {
+        self.flag(format!("--seed-parameter={name}={value}"))
+    }
+
     /// Appends one argument to `keyrum dev`. Pass a flag and its value as `--flag=value`, or in two separate calls.
     pub fn flag(mut self, flag: impl Into<OsString>) -> Self {
         self.flags.push(flag.into());
@@ -68,7 +82,7 @@ impl Builder {
     ///
     /// Under `keyrum lab explore`, this method attaches to the explorer's cluster, and ignores the Regions, nodes and
     /// flags. It resets that cluster unless another [`Cluster`] of this process is using it. It fails if the
-    /// builder requires IAM enforcement and that cluster has none.
+    /// builder requires IAM enforcement or seed files, and that cluster has none.
     pub fn start(self) -> Result<Cluster, Error> {
         if self.has_flag("--role")
             || std::env::var_os("KEYRUM_ROLE").is_some_and(|role| !role.is_empty())
@@ -85,6 +99,9 @@ impl Builder {
             let facts = Facts::read(Path::new(&ready_file))?;
             if self.enforce_iam || self.has_flag(ENFORCE_IAM) {
                 explorer::require_enforcement(&facts.endpoint)?;
+            }
+            if self.has_seed_files && facts.seeded == Some(false) {
+                return Err(Error("the test requires seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`".to_owned()));
             }
             let _attachment = Attachment::new(&facts.endpoint)?;
             return Ok(Cluster::new(

@@ -37,7 +37,7 @@ pub(crate) fn require_enforcement(endpoint: &str) -> Result<(), Error> {
     {
         200 => Err(Error(
             "the test requires IAM enforcement, but the explorer's cluster has none: \
-             pass --dev-arg=--enforce-iam to `keyrum lab explore`"
+             pass --enforce-iam to `keyrum lab explore`"
                 .to_owned(),
         )),
         _ => Ok(()),

@@ -16,6 +16,11 @@ pub struct Facts {
     pub endpoint: String,
     /// Each Region's nodes, by Region name.
     pub regions: BTreeMap<String, Nodes>,
+    /// Whether the explorer's cluster has seed files.
+    pub(crate) seeded: Option<bool>,
+    /// The CloudFormation stacks that the cluster has loaded.
+    #[serde(default)]
+    pub stacks: Vec<Stack>,
 }
 
 impl Facts {
@@ -50,4 +55,16 @@ pub struct Node {
     pub data: PathBuf,
     /// The ID of the process that runs the node.
     pub pid: u32,
+}
+
+/// A CloudFormation stack. [`Cluster::arn`](crate::Cluster::arn) looks up its resources.
+#[derive(Debug, Clone, Deserialize)]
+#[non_exhaustive]
+pub struct Stack {
+    /// The stack's name.
+    pub name: String,
+    /// The stack's Region.
+    pub region: String,
+    /// The outputs whose values Keyrum knows.
+    pub outputs: BTreeMap<String, String>,
 }

@@ -21,6 +21,7 @@ use keyrum_node::data::DataDir;
 use keyrum_node::topology::Topology;
 use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
+use keyrum_service::Service;
 use keyrum_types::Region;
 
 use crate::Failure;
@@ -69,6 +70,11 @@ pub trait NodeHost: Send + Sync + 'static {
 
     /// Returns the topology and the unlock keys with which a node would start now. This may read files.
     fn startup_config(&self) -> Result<(Topology, Arc<Unlock>), Failure>;
+
+    /// Returns the services of the nodes that run in this process.
+    fn local_services(&self) -> Vec<Service> {
+        Vec::new()
+    }
 
     /// Returns whether the nodes share this process.
     fn is_in_process(&self) -> bool {

@@ -15,10 +15,12 @@ mod fault_rules;
 mod file_faults;
 mod full_disk;
 mod node_changes;
+mod private_network;
 pub mod protocol;
 mod region_changes;
 mod requests;
 mod rewind;
+mod seeding;
 mod slot;
 mod startup;
 mod stop_checks;
@@ -36,14 +38,14 @@ use keyrum_endpoint::{MutualTls, RegionGate};
 use keyrum_node::data::{DataDir, DataSnapshot};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::{NodeName, OperatorConnector};
-use keyrum_runtime::{BoxFuture, World, lock};
+use keyrum_runtime::{World, lock};
 use keyrum_types::Region;
 use tokio::sync::{RwLock, watch};
 
-use crate::Failure;
 use crate::admin_client::AdminClient;
 use crate::discovery::run_file::ClusterAddresses;
 use crate::host::{NodeHost, ProcessState};
+use crate::provision::Provision;
 
 pub use copy::{describe_copy, start_command};
 pub use stop_checks::keys_in_memory_message;
@@ -59,11 +61,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often conditions without a notification are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A callback that declares identities and creates seed keys, at startup and after each reset. It receives clients for
-/// the nodes of the first Region.
-pub type Provision =
-    Box<dyn Fn(Vec<AdminClient>) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
-
 /// The settings of a [`Supervisor`].
 pub struct SupervisorSettings {
     /// Where to write the ready file.
@@ -77,7 +74,7 @@ pub struct SupervisorSettings {
     /// Whether other AWS Regions start on first use.
     pub first_use: bool,
     /// Creates the cluster's initial identities and keys.
-    pub provision: Provision,
+    pub provision: Arc<dyn Provision>,
 }
 
 /// The addresses at which clients and commands reach the cluster.
@@ -186,7 +183,7 @@ impl Supervisor {
         if let Some(file) = &self.settings.ready_file
             && self.has_ready_file.load(Ordering::SeqCst)
         {
-            let written = addresses.write_ready_file(file);
+            let written = addresses.write_ready_file(file, self.settings.provision.stacks());
             written.inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         }
         Ok(addresses)
@@ -227,13 +224,18 @@ impl Supervisor {
     }
 
     fn admin(&self, node: &NodeName) -> AdminClient {
+        self.admin_in(&self.world, node)
+    }
+
+    /// Returns a client that reaches a node's admin API on the network of `world`.
+    fn admin_in(&self, world: &World, node: &NodeName) -> AdminClient {
         let data_dir = self.data_dir();
         let address = data_dir.admin_address(node);
         match self.settings.operator.clone() {
-            None => AdminClient::new(&self.world, address, data_dir.admin_token_file(node)),
+            None => AdminClient::new(world, address, data_dir.admin_token_file(node)),
             Some(operator) => {
                 let node = node.clone();
-                AdminClient::with_mutual_tls(&self.world, address, MutualTls { operator, node })
+                AdminClient::with_mutual_tls(world, address, MutualTls { operator, node })
             }
         }
     }

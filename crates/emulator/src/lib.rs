@@ -3,6 +3,7 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod contents;
 pub mod first_use;
 pub mod hooks;
 pub mod init_scripts;

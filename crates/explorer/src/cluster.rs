@@ -50,6 +50,8 @@ pub(crate) struct DevCluster {
     ready: Value,
     /// Whether `--regions` lists all Regions, so that none starts on first use.
     has_fixed_regions: bool,
+    /// The client packages require this of the cluster if a test names seed files.
+    has_seed_files: bool,
 }
 
 impl DevCluster {
@@ -110,6 +112,9 @@ impl DevCluster {
             child,
             address: ClusterAddress { url, data_dir },
             ready,
+            has_seed_files: arguments
+                .iter()
+                .any(|argument| argument.to_string_lossy().starts_with("--seed")),
             has_fixed_regions: arguments
                 .iter()
                 .any(|argument| argument.to_string_lossy().starts_with("--regions")),
@@ -127,9 +132,15 @@ impl DevCluster {
         let region = |name: &Region| format!("\"{name}\":{}", self.ready["regions"][name.as_str()]);
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
         let path = self.address.data_dir.join("explore.json");
+        let stacks = self
+            .ready
+            .get("stacks")
+            .map(|stacks| format!(",\"stacks\":{stacks}"));
         let text = format!(
-            "{{\"endpoint\":\"{endpoint}\",\"regions\":{{{}}}}}\n",
-            regions.join(",")
+            "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}}}\n",
+            self.has_seed_files,
+            regions.join(","),
+            stacks.unwrap_or_default()
         );
         std::fs::write(&path, text)?;
         Ok(path)

@@ -182,6 +182,7 @@ pub(crate) struct ExploreSession {
     _server: Server,
     /// The account of each declared access key.
     accounts: BTreeMap<String, String>,
+    default_account: Option<keyrum_types::AccountId>,
     initial_state: InitialState,
     /// The time that the explorer added to each run.
     pub(crate) overheads: Vec<Duration>,
@@ -197,7 +198,7 @@ impl ExploreSession {
     ) -> Result<Self, Failure> {
         // With enforcement, IAM requests must go through the cluster.
         let enforces_iam =
-            options.dev_args.contains(&"--enforce-iam".into()) || localstack_enforces_iam();
+            options.dev_arguments().contains(&"--enforce-iam".into()) || localstack_enforces_iam();
         let upstream =
             |url| Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(enforces_iam));
         let current = Arc::new(CurrentRun {
@@ -240,6 +241,7 @@ impl ExploreSession {
             environment,
             current,
             _server: server,
+            default_account: options.account,
             initial_state: InitialState::default(),
             overheads: Vec::new(),
         })
@@ -370,7 +372,8 @@ impl ExploreSession {
             recorder.clone(),
             first_region,
             self.accounts.clone(),
-        );
+        )
+        .with_default_account(self.default_account);
         *lock(&self.current.handler) = Some(Arc::new(endpoint));
         interceptor
     }

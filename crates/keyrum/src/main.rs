@@ -10,6 +10,7 @@ mod cli;
 mod commands;
 #[cfg(test)]
 mod file_encoding_tests;
+mod input_kind;
 mod notices;
 mod selection;
 mod serve;
@@ -43,7 +44,9 @@ fn main() -> ExitCode {
     if cli.json {
         output::use_json();
     }
-    let outcome = run_command(cli.command).and_then(|code| {
+    let checked = cli.files.check().map_err(Failure::from);
+    let outcome = checked.and_then(|()| run_command(cli.command));
+    let outcome = outcome.and_then(|code| {
         output::report_messages(json!({}))?;
         Ok(code)
     });
@@ -113,9 +116,11 @@ fn print_completions(shell: clap_complete::Shell) -> Result<ExitCode, Failure> {
 
 /// Creates the async runtimes and the trace exporter, runs the subcommand, and returns its exit code.
 fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
+    notices::warn_about_regions(&command);
     // A single simulation creates its own single-threaded runtime.
     if let CliCommand::Lab(cli::Lab::Sim(args)) = &command
         && args.seeds.is_none()
+        && !args.is_search()
         && !args.shorten
     {
         return commands::lab::run_simulation(args);
@@ -164,7 +169,6 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
 
 /// Prints the notices for a subcommand, and runs it.
 async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure> {
-    notices::warn_about_regions(&command);
     notices::print_target(&command).await;
     match command {
         CliCommand::Dev(args) => serve::dev::run(*args, tasks).await,
@@ -184,6 +188,9 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::DomainKey(cli::DomainKey::Files(command)) => {
             commands::maintenance::key_files(command).await
         }
+        CliCommand::Failover(cli::Failover::Check(args)) => {
+            commands::failover::run(*args, tasks).await
+        }
         CliCommand::Fault(command) => commands::fault::run(command).await,
         CliCommand::Test(command) => commands::test_control::run(command).await,
         CliCommand::XksProxy(args) => commands::xks::run(args).await,
@@ -191,7 +198,9 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::HsmModule(args) => commands::xks::serve_module(args).await,
         CliCommand::Health(args) => commands::health::run(args).await,
         CliCommand::Lab(cli::Lab::Sim(args)) => commands::lab::run_simulations(&args).await,
-        CliCommand::Lab(cli::Lab::Run(args)) => keyrum_lab::runner::run(&args.into()).await,
+        CliCommand::Lab(cli::Lab::Run(args)) => {
+            keyrum_lab::runner::run(&args.into(), commands::lab::deployment::check).await
+        }
         CliCommand::Lab(cli::Lab::Explore(args)) => commands::lab::explore(*args).await,
         CliCommand::Lab(cli::Lab::Sweep(args)) => commands::lab::sweep::run(&args).await,
         CliCommand::Lab(cli::Lab::Compare(args)) => commands::lab::compare::run(&args).await,

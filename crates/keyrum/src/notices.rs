@@ -18,8 +18,17 @@ use crate::{Failure, selection};
 /// Warns about mistyped Regions in the arguments of a command that creates them.
 pub(crate) fn warn_about_regions(command: &CliCommand) {
     let regions: Vec<&Region> = match command {
-        CliCommand::Dev(args) => args.regions.iter().chain(&args.default_region).collect(),
-        CliCommand::Lab(Lab::Explore(args)) => args.regions.iter().collect(),
+        CliCommand::Dev(args) => args
+            .deployment
+            .regions
+            .iter()
+            .chain(&args.default_region)
+            .collect(),
+        CliCommand::Lab(Lab::Explore(args)) => args.deployment.regions.iter().collect(),
+        CliCommand::Lab(Lab::Sim(args)) => args.deployment.regions.iter().collect(),
+        CliCommand::Lab(Lab::Run(args)) => args.deployment.regions.iter().collect(),
+        CliCommand::Lab(Lab::Sweep(args)) => args.deployment.regions.iter().collect(),
+        CliCommand::Lab(Lab::Compare(args)) => args.deployment.regions.iter().collect(),
         CliCommand::Cluster(Cluster::AddRegion(args)) => vec![&args.name],
         _ => return,
     };

@@ -11,6 +11,7 @@ pub mod comparison;
 pub mod history_checks;
 pub mod measure;
 pub mod mechanisms;
+pub mod names;
 mod node_choice;
 pub mod outputs;
 pub mod report;
@@ -19,6 +20,7 @@ pub mod scenario;
 pub mod script;
 pub mod seeded_rng;
 pub mod state_checks;
+pub mod swarm;
 pub mod sweep;
 pub mod workload;
 

@@ -45,6 +45,7 @@ use futures_util::future::{join, join_all};
 use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
 use keyrum_control::signals::{INTERRUPTED, Signals};
+use keyrum_node::deployment::Deployment;
 use keyrum_node::output;
 use keyrum_runtime::World;
 
@@ -112,8 +113,12 @@ pub struct RunOptions {
 }
 
 /// Runs a scenario, once or with several seeds. Returns the exit code of the worst status.
-pub async fn run(args: &RunOptions) -> Result<ExitCode, Failure> {
-    args.outputs.check(Some(&args.file))?;
+/// `check_deployment` reads the seed files before anything starts.
+pub async fn run(
+    args: &RunOptions,
+    check_deployment: fn(&Deployment) -> Result<(), Failure>,
+) -> Result<ExitCode, Failure> {
+    args.outputs.check()?;
     let power_loss = args
         .power_loss
         .as_deref()
@@ -124,9 +129,6 @@ pub async fn run(args: &RunOptions) -> Result<ExitCode, Failure> {
         process_mode(power_loss.as_deref()),
         &args.overrides,
     )?;
-    if scenario.topology.seed().is_some() && (args.hosts || args.packets) {
-        return Err("a scenario with a `seed` file cannot run with --hosts or --packets; create the keys in your application instead. Nothing was started".into());
-    }
     if scenario
         .random
         .as_ref()
@@ -145,6 +147,7 @@ pub async fn run(args: &RunOptions) -> Result<ExitCode, Failure> {
         args.packets.then(PacketFilter::open).transpose()?
     };
     let packets = packets.map(Rc::new);
+    check_deployment(&scenario.topology.deployment())?;
     let mut signals = Signals::catch()?;
     let Some(count) = args.seeds else {
         return match run_seed(
@@ -406,16 +409,20 @@ impl<'a> Testbed<'a> {
         let world = World::real();
         let topology = topology_file::generate(scenario, args.hosts, args.packets);
         let hosts = packets.map(PacketFilter::hosts).unwrap_or_default();
-        initial_state::create_seeded_keys(dir, &scenario.topology).await?;
         let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
-        let seeded_keys = match scenario.topology.seed() {
-            Some(_) => initial_state::key_ids(&cluster.data_dir).await?,
-            None => BTreeSet::new(),
+        let deployment = scenario.topology.deployment();
+        crate::names::adopt(&deployment);
+        let seeded_keys = match deployment.seed_files[..] {
+            [] => BTreeSet::new(),
+            _ => initial_state::key_ids(&cluster.data_dir).await?,
         };
         let started_at = Instant::now();
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*world.entropy);
         let cluster_map = cluster.cluster_map(&scenario.topology.regions());
+        cluster_map
+            .has_quotas
+            .set(deployment.request_quotas.is_some());
         Ok(Self {
             scenario,
             args,
@@ -487,8 +494,8 @@ impl<'a> Testbed<'a> {
             .unzip();
         let script = ScriptRun::new(self.scenario, &context);
         if let Some((script, _)) = &script {
-            let arns = processes::principal_arns(&self.cluster.data_dir).await?;
-            for warning in script.set_principals(arns)? {
+            let identities = processes::identities(&self.cluster.data_dir).await?;
+            for warning in script.set_principals(&identities)? {
                 output::print_stderr(&format!("warning: {warning}"));
             }
         }

@@ -4,6 +4,7 @@
 
 pub mod assembly;
 pub mod data;
+pub mod deployment;
 pub mod fault_rules;
 pub mod files;
 pub mod key_stores;

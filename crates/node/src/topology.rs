@@ -23,10 +23,12 @@ use serde::de::{self, Deserializer};
 use toml::Spanned;
 
 mod address;
+mod flags;
 mod history;
 pub mod link;
 mod multi_host;
 
+use crate::deployment::{SeedParameter, SeedSource, default_account, seed_parameters, short_wait};
 use crate::key_stores::KeyStoresPlan;
 use crate::parse_errors;
 use link::LinkPlan;
@@ -51,7 +53,8 @@ pub struct Topology {
     /// The IP address on which the endpoint listens. Each node has its own `address` and `bind`.
     #[serde(default = "default_bind")]
     pub bind: IpAddr,
-    /// The AWS account of a caller whose access key id is neither declared nor itself a 12-digit account id.
+    /// The AWS account of a caller whose access key id is neither declared nor itself a 12-digit account id, and of the
+    /// seed files. Default: `"000000000000"`.
     #[serde(default = "default_account", deserialize_with = "from_text")]
     pub account: AccountId,
     /// Which access keys the cluster accepts. `"declared"` requires `identities`.
@@ -68,6 +71,13 @@ pub struct Topology {
     /// An identity file. The cluster creates the file's accounts, users and roles when it starts.
     #[serde(default)]
     pub identities: Option<PathBuf>,
+    /// The seed files, templates and `cdk.out` directories that `keyrum cluster up` loads at each start and reset, each
+    /// written as for `--seed-file`. A cluster on several hosts cannot load them.
+    #[serde(default)]
+    pub seed_files: Vec<SeedSource>,
+    /// The parameters of the templates in `seed_files`, each as `"NAME=VALUE"`.
+    #[serde(default, deserialize_with = "seed_parameters")]
+    pub seed_parameters: Vec<SeedParameter>,
     /// A PEM file with a server certificate, followed by its intermediate certificates. With this setting, the endpoint
     /// and each node's `api` port serve HTTPS instead of HTTP. The file is reloaded when it changes.
     #[serde(default)]
@@ -269,7 +279,7 @@ pub enum TopologyError {
         /// A description of the problem.
         what: String,
     },
-    /// The flags of `dev` contradict each other.
+    /// The flags contradict each other, or the file.
     #[error("{0}")]
     Flags(String),
 }
@@ -282,16 +292,21 @@ impl Topology {
 
     /// Reads and checks a topology file, and also returns its text.
     pub fn load_with_text(file: &Path) -> Result<(Self, String), TopologyError> {
+        let text = Self::read_text(file)?;
+        Ok((Self::parse(file, &text)?, text))
+    }
+
+    /// Reads a topology file without checking it.
+    pub fn read_text(file: &Path) -> Result<String, TopologyError> {
         let bytes = std::fs::read(file).map_err(|cause| TopologyError::Unreadable {
             file: file.to_owned(),
             cause,
         })?;
-        let text = text::decode(&bytes).map_err(|error| TopologyError::Invalid {
+        text::decode(&bytes).map_err(|error| TopologyError::Invalid {
             file: file.to_owned(),
             line: Some(error.line),
             what: error.problem.to_owned(),
-        })?;
-        Ok((Self::parse(file, &text)?, text))
+        })
     }
 
     fn parse(file: &Path, text: &str) -> Result<Self, TopologyError> {
@@ -350,6 +365,8 @@ impl Topology {
             enforce_iam: false,
             anybody_on_the_network: false,
             identities: None,
+            seed_files: Vec::new(),
+            seed_parameters: Vec::new(),
             tls_cert: None,
             tls_key: None,
             test_clock: true,
@@ -634,28 +651,8 @@ pub fn localhost() -> Address {
     Address::LOCALHOST
 }
 
-fn default_account() -> AccountId {
-    "000000000000"
-        .parse()
-        .expect("twelve zeros are a valid account ID")
-}
-
 fn default_snapshot_entries() -> u64 {
     DEFAULT_SNAPSHOT_ENTRIES
-}
-
-/// The maximum of `propagation_delay` and `hold_transient`.
-const SHORT_DURATION_MAX: Duration = Duration::from_secs(300);
-
-/// Parses a duration from 0 to 5 minutes, such as `30s`.
-pub fn short_wait(text: &str) -> Result<Duration, String> {
-    let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if wait > SHORT_DURATION_MAX {
-        return Err(format!(
-            "the duration {text} is too long: the maximum is 5m"
-        ));
-    }
-    Ok(wait)
 }
 
 /// Deserializes a duration from 0 to 5 minutes.
@@ -669,7 +666,7 @@ fn optional_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Durati
 }
 
 /// Deserializes a string, and parses it with `FromStr`.
-fn from_text<'de, D, T>(from: D) -> Result<T, D::Error>
+pub fn from_text<'de, D, T>(from: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: std::str::FromStr<Err: fmt::Display>,

@@ -1,35 +1,23 @@
 //! The Regions and nodes of the simulated cluster, and their host names and addresses.
 //!
-//! The simulator identifies a Region by its index in `REGIONS`.
+//! The simulator identifies a Region by its index among the deployment's Regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_peers::NodeName;
 use keyrum_runtime::lock;
-use keyrum_types::{AccountId, NodeId, Region};
+use keyrum_types::{NodeId, Region};
 
 use crate::{API_PORT, PEER_PORT};
 
-pub(crate) use keyrum_lab::scenario::REGIONS;
+pub(crate) use keyrum_lab::names::{account, region, region_index};
 
 pub(crate) use keyrum_lab::workload::cluster_map::NodeLocation;
 
 /// Returns the address at which peers of every Region reach a node.
 pub(crate) fn peer_addr(location: NodeLocation) -> String {
     format!("{}:{PEER_PORT}", location.host())
-}
-
-/// Returns the Region with this index.
-pub(crate) fn region(index: usize) -> Region {
-    REGIONS[index]
-        .parse()
-        .expect("`REGIONS` contains only valid Region names")
-}
-
-/// Returns the index of a Region.
-pub(crate) fn region_index(region: &str) -> Option<usize> {
-    REGIONS.iter().position(|name| *name == region)
 }
 
 /// The set of current nodes of each Region. Clones share the sets, and so see membership changes.
@@ -116,7 +104,7 @@ pub(crate) fn node_name(location: NodeLocation) -> NodeName {
 
 /// Returns the index of a Region that the scenario's validation has accepted.
 pub(crate) fn index_of(region: &Region) -> usize {
-    region_index(region.as_str()).expect("a simulated topology has only the standard Regions")
+    region_index(region.as_str()).expect("the deployment has every Region that the scenario names")
 }
 
 /// Returns the location of the node with this name.
@@ -141,16 +129,9 @@ pub(crate) fn region_of(host: &str) -> Option<usize> {
 pub(crate) fn display_name(host: &str) -> String {
     let node = host.rsplit_once('-').map_or("", |(_, node)| node);
     match region_of(host) {
-        Some(region) => format!("{}/{node}", REGIONS[region]),
+        Some(index) => format!("{}/{node}", region(index)),
         None => host.to_owned(),
     }
-}
-
-/// Returns the account that unsigned requests belong to.
-pub(crate) fn account() -> AccountId {
-    "000000000000"
-        .parse()
-        .expect("12 digits are a valid account ID")
 }
 
 /// The ID of the simulated cluster.
@@ -164,7 +145,7 @@ mod tests {
     #[test]
     fn host_names_identify_their_region() {
         let mut hosts = std::collections::BTreeSet::new();
-        for location in Roster::new(REGIONS.len(), 3).all() {
+        for location in Roster::new(crate::REGIONS_MAX, 3).all() {
             assert_eq!(
                 region_of(&location.host()),
                 Some(location.region),

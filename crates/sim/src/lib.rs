@@ -41,12 +41,17 @@ mod switchboard;
 mod key_stores;
 pub mod shorten;
 mod trace;
+mod tuning;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::sync::Arc;
 
+use keyrum_control::provision::Provision;
+use keyrum_lab::swarm::Swarm;
 use keyrum_lab::workload::Workload;
+use keyrum_node::deployment::Deployment;
 use keyrum_types::{Mechanism, NodeId};
 
 use crate::plant::PlantedBug;
@@ -98,6 +103,12 @@ pub struct SimOptions {
     pub nodes: NodeId,
     /// The scenario that supplies the run's topology, faults and workloads, with its file name for the replay command.
     pub scenario: Option<(String, Scenario)>,
+    /// The choices from which the seed drew that scenario, in a [swarm run](Self::swarm).
+    pub swarm: Option<BTreeMap<String, String>>,
+    /// The deployment of a run without a scenario. If it names Regions, they replace `regions`.
+    pub deployment: Deployment,
+    /// The installer of the deployment's seed files and identities, which is required if it has any.
+    pub provision: Option<Arc<dyn Provision>>,
     /// The writer that receives the trace.
     pub trace: Option<Box<dyn Write>>,
     /// The safety mechanisms to switch off, in addition to those of the scenario.
@@ -111,7 +122,7 @@ pub struct SimOptions {
     pub faults: Option<BTreeSet<usize>>,
     /// Workloads to run in addition to those of the scenario, or to the standard ones.
     pub workloads: Vec<Workload>,
-    /// Whether the verdict includes the run's measurements.
+    /// Whether the verdict includes the run's measurements. Such a run uses the settings of real nodes.
     pub measure: bool,
     /// The disaster that ends the run. It needs at least two Regions.
     pub disaster: Option<Disaster>,
@@ -120,6 +131,15 @@ pub struct SimOptions {
 }
 
 impl SimOptions {
+    /// Returns the options for the scenario that this seed draws.
+    pub fn swarm(seed: u64) -> Self {
+        let Swarm { text, choices } = Swarm::draw(seed);
+        Self {
+            swarm: Some(choices),
+            ..Self::scenario(seed, &text)
+        }
+    }
+
     /// Returns the options for one simulated minute of three Regions, without a trace.
     pub fn new(seed: u64) -> Self {
         Self {
@@ -128,6 +148,9 @@ impl SimOptions {
             regions: REGIONS_MAX,
             nodes: DEFAULT_NODES,
             scenario: None,
+            swarm: None,
+            deployment: Deployment::default(),
+            provision: None,
             trace: None,
             without: BTreeSet::new(),
             space_time: None,

@@ -7,6 +7,7 @@
 //! versioned root key that encrypts a Region's secrets.
 
 mod blueprint;
+mod disk_scheduler;
 mod domain_key;
 mod raft_events;
 
@@ -22,6 +23,7 @@ use keyrum_crypto::{
 };
 use keyrum_lab::scenario::Scenario;
 use keyrum_node::assembly::RunningNode;
+use keyrum_node::deployment::Deployment;
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{SimulatedDiskLatency, TaskGroup};
 use keyrum_service::Service;
@@ -39,6 +41,7 @@ use crate::network::SharedNetwork;
 use crate::network::certificates::Certificates;
 use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
+use crate::tuning::Tuning;
 use blueprint::LastStart;
 use raft_events::RaftEvents;
 
@@ -79,10 +82,11 @@ pub(crate) struct ClusterContext {
     pub(crate) roster: Roster,
     /// The number of initial members of each Region.
     pub(crate) initial_nodes: NodeId,
-    pub(crate) snapshot_every: u64,
+    pub(crate) tuning: Tuning,
     pub(crate) timing: Timing,
     /// The scenario that supplies the nodes' other settings, if the run has one.
     pub(crate) scenario: Option<Rc<Scenario>>,
+    pub(crate) deployment: Rc<Deployment>,
     pub(crate) time: SimTime,
     pub(crate) network: Arc<SharedNetwork>,
     pub(crate) trace: Trace,
@@ -119,6 +123,7 @@ pub(crate) enum ExitReason {
 /// The handles through which the run observes and controls a running node.
 pub(crate) struct NodeHandle {
     pub(crate) group: Group,
+    pub(crate) service: Service,
     pub(crate) events: RaftEvents,
     pub(crate) applied: watch::Receiver<LogIndex>,
     pub(crate) leader: watch::Receiver<Option<NodeId>>,
@@ -178,7 +183,10 @@ impl Machine {
             domain_keys: Arc::new(domain_keys),
             location,
             disk: RefCell::new(disk),
-            disk_latency: Box::leak(Box::default()),
+            disk_latency: Box::leak(Box::new(SimulatedDiskLatency {
+                healthy_sync_ms: cluster.tuning.limits.sync_ms.into(),
+                ..Default::default()
+            })),
             clock,
             tasks: TaskGroup::default(),
             has_run: Cell::new(false),
@@ -207,7 +215,7 @@ impl Machine {
     }
 
     /// Starts the node and runs it until it crashes or stops. A node that stops itself closes its listeners and stays
-    /// down.
+    /// down, unless it waits for disk space.
     pub(crate) async fn run_node(self: Rc<Self>) {
         let boot = {
             let mut process = self.process.borrow_mut();
@@ -215,8 +223,9 @@ impl Machine {
             (process.running, process.exit) = (None, None);
             process.boots
         };
-        let exit = match self.start(boot).await {
-            Err(reason) => ExitReason::Refused(reason),
+        let started = self.start(boot).await;
+        let exit = match &started {
+            Err(reason) => ExitReason::Refused(reason.clone()),
             Ok(node) => {
                 let service = node.service.clone();
                 let group = service.group().clone();
@@ -229,10 +238,11 @@ impl Machine {
                 leader.mark_changed();
                 self.process.borrow_mut().running = Some(NodeHandle {
                     applied: group.applied(),
-                    events: RaftEvents::default(),
+                    events: RaftEvents::new(boot),
                     leader,
                     actions,
                     group: group.clone(),
+                    service: service.clone(),
                 });
                 let reason = tokio::select! {
                     reason = group.stopped() => reason,
@@ -245,6 +255,19 @@ impl Machine {
             .trace
             .line(&self.location.host(), format_args!("{exit:?}"));
         self.process.borrow_mut().exit = Some(exit);
+        if self.awaits_disk_space() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Returns whether the node has stopped because its disk is full. Like a real node, it then keeps its connections
+    /// and reports the problem, so its peers need a whole timeout to notice.
+    pub(crate) fn awaits_disk_space(&self) -> bool {
+        let process = self.process.borrow();
+        process
+            .running
+            .as_ref()
+            .is_some_and(|running| running.group.restart_condition().is_some())
     }
 
     /// Performs the actions that the run sends. A failed action is not retried.

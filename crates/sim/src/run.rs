@@ -13,6 +13,7 @@ mod disaster;
 mod disk_damage;
 mod domain_key;
 mod final_checks;
+mod health;
 mod inject;
 mod membership;
 mod multi_region;
@@ -21,6 +22,7 @@ mod node_observer;
 mod liveness;
 mod recording;
 mod script;
+mod seeding;
 mod setup;
 mod triggers;
 
@@ -61,6 +63,7 @@ use crate::switchboard::SwitchedOff;
 use crate::trace::{Trace, TraceSubscriber};
 use crate::{CAN_RUN, NODES_MAX, REGIONS_MAX, STEP_MS, SimOptions, Verdict, cluster};
 use disk_damage::DiskDamage;
+use health::HealthChecks;
 use inject::InjectedFault;
 use membership::ChangeQueue;
 use multi_region::{PendingOperation, RegionMonitor};
@@ -130,7 +133,11 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         verdict.findings.push(Finding::new(RUN, message));
         return (verdict, Experiment::default());
     }
+    let deployment = seeding::deployment_of(&options);
+    keyrum_lab::names::adopt(&deployment);
     let setup = RunSetup {
+        deployment: &deployment,
+        provision: options.provision.as_ref(),
         seed: options.seed,
         regions: options.regions,
         nodes: options.nodes,
@@ -144,6 +151,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         faults: options.faults.as_ref(),
         workloads: &options.workloads,
         records_messages,
+        measures: options.measure,
         inspections: &options.inspections,
     };
     let mut experiment = simulate_catching_panics(&mut verdict, &setup);
@@ -179,6 +187,9 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
 fn resolve_options(options: &mut SimOptions) {
     let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
     let topology = scenario.map(|scenario| &scenario.topology);
+    if !options.deployment.regions.is_empty() {
+        options.regions = options.deployment.regions.len();
+    }
     let regions = topology.map_or(options.regions, |topology| topology.regions().len());
     let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
     options.regions = regions.clamp(1, REGIONS_MAX);
@@ -188,7 +199,7 @@ fn resolve_options(options: &mut SimOptions) {
         .extend(scenario.into_iter().flat_map(Scenario::without));
     options.workloads.extend(match scenario {
         Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
-        None => Workload::standard(options.regions),
+        None => seeding::standard_workloads(options.regions, &options.deployment),
     });
     // Without a scenario, every fourth seed has custom key stores.
     if scenario.is_none() && options.seed % 4 == 2 {
@@ -208,12 +219,24 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         minutes: options.minutes,
         regions: options.regions,
         nodes: options.nodes,
-        scenario: options.scenario.as_ref().map(|(name, _)| name.clone()),
+        scenario: options
+            .scenario
+            .as_ref()
+            .filter(|_| options.swarm.is_none())
+            .map(|(name, _)| name.clone()),
+        swarm: options.swarm.is_some(),
+        randomized: options.swarm.clone().unwrap_or_default(),
         settings: options
             .scenario
             .iter()
             .flat_map(|(_, scenario)| &scenario.overrides)
             .map(ToString::to_string)
+            .collect(),
+        deployment: options
+            .deployment
+            .flags()
+            .iter()
+            .map(|flag| flag.to_string_lossy().into_owned())
             .collect(),
         disaster: options.disaster,
         without: options
@@ -304,12 +327,18 @@ fn describe(fault: &FaultPlan) -> String {
 fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
     let mut run = Run::new(setup);
     verdict.plan = run.plan.iter().map(describe).collect();
-    let result = run.run_phases();
+    verdict
+        .randomized
+        .extend(run.machines[0].cluster.tuning.randomized.clone());
+    let result = run
+        .install_deployment(setup.provision)
+        .and_then(|()| run.run_phases());
     if let Err(finding) = result {
         run.add_violation(finding);
     }
     let mut experiment = run.take_experiment();
     if let Some(disaster) = verdict.disaster.filter(|_| run.findings.is_empty()) {
+        run.health = None;
         let survived = run.run_disaster(disaster, setup.seed);
         run.findings.extend(survived.err());
     }
@@ -382,9 +411,12 @@ pub(crate) struct Run {
     pub(crate) failing_disks: BTreeMap<NodeLocation, usize>,
     /// Each Region's checkers and latest state.
     pub(crate) monitors: Vec<RegionMonitor>,
+    /// `None` during a disaster, whose faults are not in the plan, and whose recovery may lose changes.
+    health: Option<HealthChecks>,
     /// The operations that were in progress when a partition between Regions began, each with the partition's fault
     /// number.
     pub(crate) interrupted: Vec<(usize, PendingOperation)>,
+    seeded: seeding::Seeded,
     pub(crate) metrics: RunMetrics,
     pub(crate) findings: Vec<Finding>,
     pub(crate) recovery: Recovery,
@@ -521,12 +553,16 @@ impl Run {
         let mut checked = self.check_nodes();
         self.record_policy_enforcement_start();
         checked = checked.and(self.check_damaged_nodes());
-        self.poll_raft_events();
+        checked = checked.and(self.poll_raft_events());
         let mut monitors = self.monitors.iter_mut();
         if let Some(finding) = monitors.find_map(|region| region.clock_regression.take()) {
             checked = checked.and(Err(finding));
         }
-        if self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
+        // The checks must also see a fault that is shorter than their interval.
+        let has_new_fault = self
+            .active_faults()
+            .any(|(_, injected)| injected.since_ms + STEP_MS >= self.time.ms());
+        if has_new_fault || self.time.ms().is_multiple_of(CHECK_EVERY_MS) {
             checked = checked.and(self.check_liveness());
         }
         self.poll_membership_changes();
@@ -615,7 +651,9 @@ impl Run {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
         }
         if has_advanced && self.has_families() {
-            result = result.and(self.check_families());
+            result = result
+                .and(self.check_families())
+                .and(self.check_identity_order());
         }
         self.crash_exited_machines();
         result
@@ -644,6 +682,7 @@ impl Run {
             .failing_disks
             .iter()
             .filter(|(node, _)| self.machine(**node).process.borrow().exit.is_some())
+            .filter(|(node, _)| !self.machine(**node).awaits_disk_space())
             .map(|(node, fault)| (*node, *fault))
             .collect();
         for (node, fault) in exited {
@@ -691,7 +730,9 @@ impl Run {
         }
         self.check_membership_settled()?;
         for (region, members) in self.members_by_region().iter().enumerate() {
-            healed::check(members).map_err(|finding| in_region(region, finding))?;
+            healed::check(members)
+                .and_then(|()| self.check_ready_and_uniform(region))
+                .map_err(|finding| in_region(region, finding))?;
         }
         self.check_domain_keys_settled()?;
         if self.has_families() {

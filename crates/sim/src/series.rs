@@ -212,6 +212,9 @@ mod tests {
             regions: 1,
             nodes: 3,
             scenario: None,
+            swarm: false,
+            randomized: Default::default(),
+            deployment: Vec::new(),
             settings: Vec::new(),
             status: if findings.is_empty() {
                 Status::Passed

@@ -28,9 +28,18 @@ pub struct Verdict {
     pub nodes: NodeId,
     /// The name of the scenario file, if the run had one.
     pub scenario: Option<String>,
+    /// Whether the seed drew the whole scenario.
+    #[serde(default)]
+    pub swarm: bool,
+    /// The settings that the seed chose, by name.
+    #[serde(default)]
+    pub randomized: BTreeMap<String, String>,
     /// The `NAME=VALUE` settings that overrode those of the scenario file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
+    /// The flags of the deployment, if the run had no scenario.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deployment: Vec<String>,
     /// A description of each planned fault. A fault's number is its index in this list.
     pub plan: Vec<String>,
     /// The numbers of the faults that were selected, or `None` for all of them.
@@ -86,13 +95,17 @@ impl Verdict {
                 let file = shell_quote(file);
                 format!("keyrum lab sim --seed {seed} --scenario {file} --minutes {minutes}")
             }
+            None if self.swarm => format!("keyrum lab sim --seed {seed}"),
             None => {
                 let regions = self.regions;
                 format!("keyrum lab sim --seed {seed} --region-count {regions} --minutes {minutes}")
             }
         };
-        if self.scenario.is_none() && self.nodes != DEFAULT_NODES {
+        if self.scenario.is_none() && !self.swarm && self.nodes != DEFAULT_NODES {
             command += &format!(" --nodes {}", self.nodes);
+        }
+        for flag in &self.deployment {
+            command += &format!(" {}", shell_quote(flag));
         }
         for setting in &self.settings {
             command += &format!(" --set {}", shell_quote(setting));
@@ -105,6 +118,9 @@ impl Verdict {
         }
         if let Some(disaster) = self.disaster {
             command += &format!(" --disaster {disaster}");
+        }
+        if self.measurements.is_some() {
+            command += " --measure";
         }
         command
     }
@@ -131,6 +147,11 @@ impl fmt::Display for Verdict {
             .try_for_each(|row| writeln!(f, "{row}"))?;
         writeln!(f, "seed {}: {status}", self.seed)?;
         f.write_str(&Conclusion { status, reasons }.format_reasons())?;
+        let settings = self
+            .randomized
+            .iter()
+            .map(|(name, value)| format!("; {name}: {value}"));
+        writeln!(f, "  randomized: timing{}", String::from_iter(settings))?;
         if let Some(faults) = &self.faults {
             writeln!(
                 f,

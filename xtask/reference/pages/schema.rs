@@ -14,7 +14,7 @@ use crate::source::{self, Definition, SourceFile, SourceTree};
 
 /// The types that appear in a file as a single value. Each row has the Rust name, the name on the page, and the
 /// `Default` value or an empty string.
-const SCALARS: [(&str, &str, &str); 24] = [
+const SCALARS: [(&str, &str, &str); 27] = [
     ("bool", "boolean", "false"),
     ("u16", "integer", "0"),
     ("u32", "integer", "0"),
@@ -23,6 +23,7 @@ const SCALARS: [(&str, &str, &str); 24] = [
     ("usize", "integer", "0"),
     ("NodeId", "integer", ""),
     ("NonZeroU32", "integer", ""),
+    ("NonZeroUsize", "integer", ""),
     ("f64", "number", "0"),
     ("String", "string", "\"\""),
     ("AccountId", "string", ""),
@@ -33,6 +34,8 @@ const SCALARS: [(&str, &str, &str); 24] = [
     ("ProxyAddress", "string", ""),
     ("Rate", "string", ""),
     ("Region", "string", ""),
+    ("SeedParameter", "string", ""),
+    ("SeedSource", "string", ""),
     ("WebOrigin", "string", ""),
     ("PathBuf", "path", ""),
     ("Duration", "duration", "\"0s\""),

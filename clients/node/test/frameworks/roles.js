@@ -32,7 +32,7 @@ function roles(useCluster, { describe, test, afterEach }) {
   };
 
   describe('a role of a test', () => {
-    const cluster = useCluster({ enforceIam: true, flags: ['--seed-file', STACK] });
+    const cluster = useCluster({ enforceIam: true, seedFiles: [STACK] });
 
     // Catches a client or a child process that stays root, or loses the role in a reset.
     test('asRole', async () => {

@@ -234,6 +234,13 @@ impl NodeHost for InProcessHost {
         Ok((self.topology.clone(), self.unlock.clone()))
     }
 
+    fn local_services(&self) -> Vec<Service> {
+        self.services()
+            .into_iter()
+            .map(|(_, service)| service)
+            .collect()
+    }
+
     fn is_in_process(&self) -> bool {
         true
     }

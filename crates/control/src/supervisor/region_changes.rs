@@ -227,7 +227,7 @@ impl Supervisor {
     }
 
     /// Advances a new Region's clock to match the other Regions, whose clocks may have been advanced manually.
-    async fn align_clock(self: &Arc<Self>, region: &Region) {
+    pub(super) async fn align_clock(self: &Arc<Self>, region: &Region) {
         let root = self.data_dir().root().to_owned();
         let error = match RunningCluster::supervised(&root) {
             Ok(cluster) => {

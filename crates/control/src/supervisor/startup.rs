@@ -52,9 +52,10 @@ impl Supervisor {
     ) -> Result<ClusterAddresses, Failure> {
         self.listeners.get_or_init(|| listeners);
         let nodes = self.data_dir().nodes();
+        let joined = self.seed_in_private().await?;
         self.start_nodes(&nodes).await?;
         // Only a cluster with disposable data can be rewound, and such a cluster starts without data.
-        self.become_ready(RestartMode::Erase).await?;
+        self.become_ready(RestartMode::Erase, &joined).await?;
         self.ready.store(true, Ordering::SeqCst);
         Ok(self.write_run_file()?)
     }
@@ -100,6 +101,11 @@ impl Supervisor {
         self: &Arc<Self>,
         mode: RestartMode<'_>,
     ) -> Result<(), SupervisorError> {
+        if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
+            // A Region that the seeds need may have been removed. Find that out while the data is still there.
+            let checked = self.settings.provision.check(&self.region_names());
+            checked.map_err(SupervisorError::Reset)?;
+        }
         if !self.ready.swap(false, Ordering::SeqCst) {
             return Err(SupervisorError::Busy);
         }
@@ -138,8 +144,15 @@ impl Supervisor {
         if replaced.is_err() && !matches!(mode, RestartMode::Save(_)) {
             return replaced;
         }
+        let joined = match mode {
+            RestartMode::Keep | RestartMode::Erase => {
+                self.unless_shutting_down(self.seed_in_private()).await??
+            }
+            RestartMode::Save(_) | RestartMode::Restore(..) => Vec::new(),
+        };
         self.start_nodes(&nodes).await?;
-        self.unless_shutting_down(self.become_ready(mode)).await??;
+        self.unless_shutting_down(self.become_ready(mode, &joined))
+            .await??;
         if matches!(mode, RestartMode::Erase | RestartMode::Restore(..)) {
             self.clear_calls();
         }
@@ -274,20 +287,30 @@ impl Supervisor {
         join_all(stops).await;
     }
 
+    fn region_names(&self) -> Vec<Region> {
+        let data_dir = self.data_dir();
+        let regions = data_dir.record().regions.iter();
+        regions.map(|region| region.name.clone()).collect()
+    }
+
     /// Waits for a leader in every Region, provisions the cluster if `mode` calls for it, and opens the endpoint.
-    async fn become_ready(self: &Arc<Self>, mode: RestartMode<'_>) -> Result<(), Failure> {
+    /// `joined` has the added Regions that seeding has bootstrapped.
+    async fn become_ready(
+        self: &Arc<Self>,
+        mode: RestartMode<'_>,
+        joined: &[Region],
+    ) -> Result<(), Failure> {
         self.host.wait_until_serving().await?;
-        let regions: Vec<Region> = {
-            let data_dir = self.data_dir();
-            let regions = data_dir.record().regions.iter();
-            regions.map(|region| region.name.clone()).collect()
-        };
+        let regions = self.region_names();
         self.wait_for_leaders(&regions).await?;
         self.wait_for_first_starts().await;
         // Announce any newly added Region whose addition was interrupted.
         self.finish_joining(None).await?;
+        for region in joined {
+            self.align_clock(region).await;
+        }
         self.host.update_routes(&self.data_dir());
-        if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
+        if matches!(mode, RestartMode::Keep | RestartMode::Erase) && !self.seeds_in_private() {
             // Provisioning goes through the nodes of the first Region.
             let nodes = regions.first().map(|region| self.nodes_of(region));
             let admins: Vec<_> = nodes
@@ -295,7 +318,8 @@ impl Supervisor {
                 .flatten()
                 .map(|node| self.admin(node))
                 .collect();
-            (self.settings.provision)(admins).await?;
+            let services = self.host.local_services();
+            self.settings.provision.install(&admins, &services).await?;
         }
         self.host.end_propagation_delay().await;
         let nodes = self.node_names();

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::discovery::leader::OrLeader;
+use keyrum_emulator::contents::SeedOptions;
+use keyrum_node::deployment::Deployment;
 use keyrum_node::topology::Address;
 use keyrum_peers::NodeName;
 use keyrum_types::Region;
@@ -20,8 +22,11 @@ pub(crate) enum Cluster {
     /// Start every node and the endpoint, and run in the foreground
     #[command(after_help = "Examples:
   # Start two Regions of three nodes each, and keep their data in the directory `data`
-  keyrum cluster up --config cluster-config/two-regions.toml --data data")]
-    Up(Up),
+  keyrum cluster up --data data
+
+  # Start the cluster of a topology file, with the keys and roles of a CDK app
+  keyrum cluster up --config cluster-config/two-regions.toml --seed-file cdk.out")]
+    Up(Box<Up>),
     /// Show each node's process, Raft role, term, log position, state digest and readiness
     Status(ClusterStatus),
     /// Stop a running `keyrum cluster up` or `keyrum dev` from another terminal
@@ -156,13 +161,24 @@ pub(crate) struct ClusterSelector {
 
 #[derive(Debug, Args)]
 pub(crate) struct Up {
-    /// Topology file that describes the cluster's Regions and nodes
+    /// Topology file that describes the cluster's Regions and nodes. A flag replaces the file's setting of the same name.
+    /// Without a file, a test cluster starts with the Regions of `keyrum dev`, and accepts any access key
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
+    pub(crate) config: Option<PathBuf>,
+    /// Number of nodes in each Region. Without this flag, an existing data directory keeps its nodes [default: 3]
+    #[arg(long, conflicts_with = "config", value_parser = clap::value_parser!(u64).range(1..=9))]
+    pub(crate) nodes: Option<u64>,
+    /// Port that the endpoint listens on. 0 picks a free port [default: the topology file's `port`, or 4599]
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
+    #[command(flatten)]
+    pub(crate) seed_options: SeedOptions,
     /// Data directory [default: the topology file's `data`, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Address the endpoint listens on [default: the topology file's `bind`]
+    /// Address the endpoint listens on [default: the topology file's `bind`, or 127.0.0.1]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) bind: Option<IpAddr>,
     #[command(flatten)]

@@ -5,25 +5,27 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Arg, Args};
 use keyrum_consensus::ReadMode;
+use keyrum_emulator::contents::SeedOptions;
 use keyrum_endpoint::forward::UpstreamUrl;
-use keyrum_node::topology::{DEFAULT_PORT, short_wait};
+use keyrum_node::deployment::Deployment;
+use keyrum_node::topology::DEFAULT_PORT;
 use keyrum_server::http::WebOrigin;
-use keyrum_types::{AccountId, Region};
+use keyrum_types::Region;
 
-use super::headings::{AUDIT, AUTOMATION, CLUSTER, DATA, EMULATION, NETWORK};
+use super::headings::{AUDIT, AUTOMATION, CLUSTER, DATA, NETWORK};
 use super::key_stores::KeyStores;
 use super::{Console, DEFAULT_DATA_DIR, UnlockArgs};
 
 #[derive(Debug, Args)]
-#[command(mut_arg("role", |role| role.requires("command")))]
+#[command(mut_arg("role", |role| role.requires("command")), mut_args(adapt_deployment_flag))]
 pub(crate) struct Dev {
-    /// Run only these Regions. The first Region receives unsigned requests. Without this flag, a new cluster starts
-    /// with us-east-1 and eu-west-1, and any other AWS Region starts on first use
-    #[arg(long, value_delimiter = ',', value_name = "NAME,...", help_heading = CLUSTER)]
-    pub(crate) regions: Vec<Region>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
+    #[command(flatten)]
+    pub(crate) seed_options: SeedOptions,
     /// First Region of a new cluster, which receives unsigned requests. Other Regions still start on first use. Ignored
     /// with --regions [default: us-east-1]
     #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
@@ -39,13 +41,9 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     pub(crate) local_kms_port: Option<u16>,
     /// Forward IAM and the services and STS actions that Keyrum lacks to the emulator at this URL, such as
-    /// http://moto:5000
+    /// http://moto:5000. With --enforce-iam, that emulator's IAM changes also apply to Keyrum
     #[arg(long, value_name = "URL", help_heading = NETWORK)]
     pub(crate) forward: Option<UpstreamUrl>,
-    /// Reject unknown roles, principals and AKIA or ASIA access keys in every account, instead of treating them as the
-    /// root user. With --forward, also apply that emulator's IAM changes to Keyrum. ENFORCE_IAM=1 also sets this
-    #[arg(long, help_heading = NETWORK)]
-    pub(crate) enforce_iam: bool,
     /// Address that the endpoint listens on
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS", help_heading = NETWORK)]
     pub(crate) bind: IpAddr,
@@ -58,17 +56,6 @@ pub(crate) struct Dev {
     /// Let LocalStack's restart action erase the data directory, as it always does with --ephemeral
     #[arg(long, help_heading = DATA)]
     pub(crate) disposable: bool,
-    /// AWS account of callers with an undeclared access key. A 12-digit access key ID selects the account with that
-    /// number instead [default: 000000000000]
-    #[arg(long, value_name = "12 DIGITS", help_heading = EMULATION)]
-    pub(crate) account: Option<AccountId>,
-    /// Emulate the eventual consistency of AWS KMS: reads lag behind writes by up to this duration (0 to 5m), with a
-    /// different lag on each node. Requests with the header `x-keyrum-consistency: linearizable` do not lag
-    #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION", help_heading = EMULATION)]
-    pub(crate) propagation_delay: Duration,
-    /// Apply the propagation delay to writes too, so that a write to a new key can fail with NotFoundException, as on AWS
-    #[arg(long, requires = "propagation_delay", help_heading = EMULATION)]
-    pub(crate) propagation_affects_writes: bool,
     /// Interval between a Raft leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION", help_heading = CLUSTER)]
     pub(crate) heartbeat: Option<Duration>,
@@ -86,14 +73,6 @@ pub(crate) struct Dev {
     pub(crate) allow_origin: Vec<WebOrigin>,
     #[command(flatten)]
     pub(crate) console: Console,
-    /// Minimum time (0 to 5m) that keys stay in the Creating and Updating states, that custom key stores stay in
-    /// the CONNECTING and DISCONNECTING states, and that an on-demand rotation is reported as in progress
-    #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION", help_heading = EMULATION)]
-    pub(crate) hold_transient: Duration,
-    /// PEM file with the root certificates to trust for attestation documents in the Recipient parameter. It replaces
-    /// the AWS Nitro Enclaves root certificate
-    #[arg(long, value_name = "FILE", help_heading = EMULATION)]
-    pub(crate) attestation_root: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) key_stores: KeyStores,
     /// Serve only HTTPS, with the certificate chain in this PEM file, server certificate first. Keyrum reloads the
@@ -104,28 +83,6 @@ pub(crate) struct Dev {
     /// PEM file with the private key for --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_cert", help_heading = NETWORK)]
     pub(crate) tls_key: Option<PathBuf>,
-    /// Create the keys, aliases and key material described in this YAML file, unless they already exist. The file may
-    /// be in Keyrum's seed format or in the format of local-kms. It may also be a CloudFormation or SAM template or a
-    /// cdk.out directory, whose roles, users and policies are created too
-    #[arg(long, alias = "seed", value_name = "FILE", help_heading = DATA)]
-    pub(crate) seed_file: Option<PathBuf>,
-    /// Set a parameter of the template in --seed-file, or another value that Keyrum asks for. STACK:NAME applies to one
-    /// stack. May be repeated
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_seed_parameter, requires = "seed_file", help_heading = DATA)]
-    pub(crate) seed_parameter: Vec<(String, String)>,
-    /// Warn about a seed file that is invalid or cannot be applied, and start anyway
-    #[arg(long, help_heading = DATA)]
-    pub(crate) ignore_invalid_seed: bool,
-    /// Create the accounts, users, roles and access keys in this TOML file, unless they already exist. Keyrum verifies
-    /// the signatures of these access keys, and still accepts any other access key. See cluster-config/identities.toml
-    /// for the format
-    #[arg(long, value_name = "FILE", help_heading = DATA)]
-    pub(crate) identities: Option<PathBuf>,
-    /// Throttle each account at the default request quotas of AWS KMS. An optional FACTOR, such as 0.1, scales the
-    /// quotas
-    #[arg(long, value_name = "FACTOR", num_args = 0..=1, require_equals = true,
-          default_missing_value = "1", value_parser = parse_factor, help_heading = EMULATION)]
-    pub(crate) request_quotas: Option<f64>,
     /// Write an audit record of every request to this directory, in CloudTrail format. Each node writes its own file,
     /// with one line of JSON per record
     #[arg(long, value_name = "DIR", help_heading = AUDIT)]
@@ -184,14 +141,17 @@ fn read_mode_parser() -> impl TypedValueParser<Value = ReadMode> {
     })
 }
 
-fn parse_factor(text: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
-        Ok(factor) if factor > 0.0 && factor.is_finite() => Ok(factor),
-        _ => Err("expected a number greater than 0".to_owned()),
+/// Adapts a flag of [`Deployment`] to `keyrum dev` and the explorer. They have no file that could supply a missing
+/// setting, and no random seed that would need the name `--seed`.
+pub(super) fn adapt_deployment_flag(flag: Arg) -> Arg {
+    match flag.get_id().as_str() {
+        "regions" => flag.help(
+            "Run only these Regions. The first Region receives unsigned requests. Without this flag, a new cluster starts \
+             with us-east-1 and eu-west-1, and any other AWS Region starts on first use",
+        ),
+        "seed_files" => flag.alias("seed"),
+        "seed_parameters" => flag.requires("seed_files"),
+        "propagation_affects_writes" => flag.requires("propagation_delay"),
+        _ => flag,
     }
-}
-
-fn parse_seed_parameter(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
 }

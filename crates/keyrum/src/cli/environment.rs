@@ -259,7 +259,7 @@ mod tests {
         assert!(parsed.bind.is_unspecified() && parsed.is_ephemeral());
         assert_eq!(parsed.allow_origin.len(), 2);
         assert_eq!(parsed.init, [Path::new("b"), Path::new("a")]);
-        assert_eq!(parsed.request_quotas, Some(0.5));
+        assert_eq!(parsed.deployment.request_quotas, Some(0.5));
         // A flag overrides its own variable.
         assert_eq!(dev("keyrum dev --port 1", &[ports]).ports(), [1]);
         assert_eq!(dev("keyrum dev --port=1", &[ports]).ports(), [1]);
@@ -285,7 +285,8 @@ mod tests {
             ("keyrum dev --seed c", &[current], "c"),
             ("keyrum dev --seed-file c", &[former], "c"),
         ] {
-            assert_eq!(dev(args, variables).seed_file, Some(expected.into()));
+            let sources = dev(args, variables).deployment.seed_files;
+            assert_eq!(sources, [Path::new(expected).to_owned().into()]);
         }
         // Other subcommands ignore the variables.
         let other = line("keyrum cluster status", &[ports, ("KEYRUM_X", "1")]);

@@ -10,11 +10,12 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_explorer::{CRYPTOGRAPHIC, CallPattern, ExploreOptions, Fault};
-use keyrum_types::Region;
+use keyrum_node::deployment::Deployment;
 
 use super::headings::{CASES, CLUSTER, OUTPUT, RUNS};
 
 #[derive(Debug, Args)]
+#[command(mut_args(super::dev::adapt_deployment_flag))]
 pub(crate) struct LabExplore {
     /// Shell command that prepares KMS once, without faults. Every run of COMMAND starts from the state that it leaves
     #[arg(long, value_name = "SHELL_COMMAND", help_heading = RUNS)]
@@ -78,25 +79,15 @@ pub(crate) struct LabExplore {
     /// Write the result as JSON to this file
     #[arg(long, value_name = "FILE.json", help_heading = OUTPUT)]
     json_file: Option<PathBuf>,
-    /// Run only these Regions, as with `keyrum dev`
-    #[arg(long, value_delimiter = ',', value_name = "NAME,...", help_heading = CLUSTER)]
-    pub(crate) regions: Vec<Region>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
     /// Number of nodes in each Region [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9), help_heading = CLUSTER)]
     nodes: Option<u64>,
-    /// Create the keys in this seed file first, as with `keyrum dev`
-    #[arg(long, alias = "seed", value_name = "FILE", help_heading = CLUSTER)]
-    seed_file: Option<PathBuf>,
-    /// Set a parameter of the template in --seed-file, as with `keyrum dev`
-    #[arg(long, value_name = "NAME=VALUE", requires = "seed_file", help_heading = CLUSTER)]
-    seed_parameter: Vec<OsString>,
-    /// Create the identities in this file first, as with `keyrum dev`
-    #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
-    identities: Option<PathBuf>,
     /// Forward the requests of other AWS services to the emulator at this URL. Its state is not restored between runs
     #[arg(long, value_name = "URL", help_heading = CLUSTER)]
     forward: Option<UpstreamUrl>,
-    /// Pass another argument to `keyrum dev`, such as --dev-arg=--account=111122223333. May be repeated
+    /// Pass another argument to `keyrum dev`, such as --dev-arg=--election-timeout=300ms. May be repeated
     #[arg(long = "dev-arg", allow_hyphen_values = true, value_name = "ARGUMENT", help_heading = CLUSTER)]
     dev_args: Vec<OsString>,
     /// Stop when standard input closes, so that the exploration ends with its parent process
@@ -114,24 +105,8 @@ fn fault_parser() -> impl TypedValueParser<Value = Fault> {
 
 impl From<LabExplore> for ExploreOptions {
     fn from(args: LabExplore) -> Self {
-        let regions: Vec<&str> = args.regions.iter().map(Region::as_str).collect();
-        let cluster_flags = [
-            (
-                "--regions=",
-                (!regions.is_empty()).then(|| regions.join(",").into()),
-            ),
-            ("--nodes=", args.nodes.map(|nodes| nodes.to_string().into())),
-            ("--seed-file=", args.seed_file.map(PathBuf::into_os_string)),
-            (
-                "--identities=",
-                args.identities.map(PathBuf::into_os_string),
-            ),
-        ];
-        let parameters = args.seed_parameter.into_iter();
-        let parameters = parameters.map(|value| ("--seed-parameter=", Some(value)));
-        let format_flag = |(name, value): (&str, Option<OsString>)| {
-            Some([name.into(), value?].into_iter().collect::<OsString>())
-        };
+        let mut cluster_flags = args.deployment.flags();
+        cluster_flags.extend(args.nodes.map(|nodes| format!("--nodes={nodes}").into()));
         Self {
             command: args.command,
             setup: args.setup,
@@ -153,11 +128,8 @@ impl From<LabExplore> for ExploreOptions {
             junit: args.junit,
             json: args.json_file,
             forward: args.forward,
-            cluster_flags: cluster_flags
-                .into_iter()
-                .chain(parameters)
-                .filter_map(format_flag)
-                .collect(),
+            cluster_flags,
+            account: args.deployment.account,
             dev_args: args.dev_args,
         }
     }

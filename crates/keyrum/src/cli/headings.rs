@@ -6,7 +6,6 @@ pub(super) const CASES: &str = "Cases";
 pub(super) const CLUSTER: &str = "Cluster";
 pub(super) const CONSOLE: &str = "Console";
 pub(super) const DATA: &str = "Data";
-pub(super) const EMULATION: &str = "AWS emulation";
 pub(super) const FAULTS: &str = "Faults";
 pub(super) const FILTERS: &str = "Filters";
 pub(super) const KEY_STORES: &str = "Custom key stores";

@@ -12,6 +12,7 @@ use keyrum_lab::outputs::Outputs;
 use keyrum_lab::runner;
 use keyrum_lab::scenario::Override;
 use keyrum_lab::sweep::Axis;
+use keyrum_node::deployment::Deployment;
 use keyrum_sim::{NODES_MAX, REGIONS_MAX};
 use keyrum_types::{Mechanism, NodeId};
 
@@ -35,10 +36,16 @@ pub(crate) enum Lab {
     Explore(Box<super::LabExplore>),
     /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
     ///
+    /// By default, each seed draws its own small cluster, workloads and faults (swarm testing). With --region-count,
+    /// --nodes, --minutes, --disaster, --measure or a deployment, a run instead mixes the standard faults and workloads.
+    ///
     /// With --json, each seed's verdict is one line, and --seeds adds a summary line.
     #[command(after_help = "Examples:
   # Run one simulation with random faults
   keyrum lab sim --seed 1
+
+  # Search for a run that fails without the pre-vote
+  keyrum lab sim --without pre-vote
 
   # Run 20 seeds of a scenario
   keyrum lab sim --seeds 20 --scenario cluster-config/experiments/bridge.toml")]
@@ -82,6 +89,8 @@ pub(crate) struct LabRun {
     /// Replace a setting of the scenario file, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
     /// Seed for the clients' choices and the random faults. It does not fix the timing of requests
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
@@ -150,6 +159,8 @@ pub(crate) struct LabSweep {
     /// Replace a setting in every run, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
     /// The first seed of each combination
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
@@ -168,6 +179,7 @@ pub(crate) struct LabSweep {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_group("Deployment", |group| group.requires("without").conflicts_with("print_scenario")))]
 pub(crate) struct LabCompare {
     /// The safety mechanism to switch off
     #[arg(long, value_parser = mechanism_parser(), value_name = "MECHANISM")]
@@ -178,6 +190,8 @@ pub(crate) struct LabCompare {
     /// Replace a setting of the scenario, such as nodes=5 or node_round_trip_ms=40. May be repeated
     #[arg(long = "set", requires = "without", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
     /// Seed of both runs
     #[arg(long, requires = "without", default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
@@ -213,23 +227,32 @@ pub(crate) struct LabReport {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LabSim {
     /// Seed for the whole simulation. The same seed always produces the same run
-    #[arg(long, value_name = "N", required_unless_present = "seeds")]
+    #[arg(long, value_name = "N", required_unless_present_any = ["seeds", "until_failure", "without"])]
     pub(crate) seed: Option<u64>,
     /// Run COUNT consecutive seeds starting at --seed (or at 1), in parallel on all cores, with one process per seed
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["trace", "history", "report"])]
     pub(crate) seeds: Option<NonZeroU64>,
+    /// Run consecutive seeds until one fails, but at most --seeds (or 1000). This is the default if --without has neither
+    /// --seed nor --seeds
+    #[arg(long, conflicts_with_all = ["trace", "history", "report", "faults", "shorten"])]
+    pub(crate) until_failure: bool,
+    /// Print the scenario that the seed draws instead of running it
+    #[arg(long, requires = "seed", conflicts_with_all = ["seeds", "until_failure", "without", "trace", "history", "report", "faults", "shorten"], help_heading = OUTPUT)]
+    pub(crate) print_scenario: bool,
     /// Scenario file that sets the topology, workload and faults, such as those in cluster-config/experiments
-    #[arg(long, conflicts_with_all = ["regions", "nodes"], value_name = "FILE", value_parser = scenario_file_parser())]
+    #[arg(long, conflicts_with_all = ["region_count", "nodes"], value_name = "FILE", value_parser = scenario_file_parser())]
     pub(crate) scenario: Option<PathBuf>,
     /// Replace a setting of the scenario file, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
     #[arg(long = "set", value_name = "NAME=VALUE", requires = "scenario")]
     pub(crate) overrides: Vec<Override>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
     /// Duration of the fault phase, in simulated minutes [default: the scenario's value, or 1]
     #[arg(long, value_parser = parse_minutes, value_name = "M")]
     pub(crate) minutes: Option<f64>,
     /// Number of Regions, 3 by default. With 2 or 3 Regions, the workload includes multi-Region keys
-    #[arg(long = "region-count", alias = "regions", value_parser = parse_region_count, value_name = "1-3")]
-    pub(crate) regions: Option<usize>,
+    #[arg(long, value_parser = parse_region_count, value_name = "1-3")]
+    pub(crate) region_count: Option<usize>,
     /// Number of nodes in each Region, 3 by default
     #[arg(long, value_parser = parse_node_count, value_name = "1-5")]
     pub(crate) nodes: Option<NodeId>,
@@ -257,6 +280,37 @@ pub(crate) struct LabSim {
     #[arg(long, requires = "seeds", help_heading = OUTPUT)]
     pub(crate) markdown: bool,
 }
+
+impl LabSim {
+    /// Returns whether the seed draws the scenario, which it does unless a flag describes the run.
+    pub(crate) fn is_swarm(&self) -> bool {
+        self.scenario.is_none()
+            && self.region_count.is_none()
+            && self.deployment == Deployment::default()
+            && self.nodes.is_none()
+            && self.minutes.is_none()
+            && self.disaster.is_none()
+            && !self.outputs.measure
+    }
+
+    /// Returns whether seeds run until one fails.
+    pub(crate) fn is_search(&self) -> bool {
+        self.until_failure || self.seed.is_none() && self.seeds.is_none()
+    }
+
+    /// Returns the most seeds that may run.
+    pub(crate) fn seed_count(&self) -> u64 {
+        let default = if self.is_search() {
+            SEARCH_SEEDS_MAX
+        } else {
+            1
+        };
+        self.seeds.map_or(default, NonZeroU64::get)
+    }
+}
+
+/// The number of seeds after which a search gives up.
+const SEARCH_SEEDS_MAX: u64 = 1_000;
 
 /// The maximum length of a simulation in simulated minutes: 60 days, which already takes days to run.
 const MINUTES_MAX: f64 = 86_400.0;
@@ -325,7 +379,7 @@ impl From<LabRun> for runner::RunOptions {
         Self {
             outputs: Outputs::from(&args.outputs),
             file: args.file,
-            overrides: args.overrides,
+            overrides: Override::with_deployment(&args.deployment, &args.overrides),
             seed: args.seed,
             seeds: args.seeds,
             packets: args.packets,

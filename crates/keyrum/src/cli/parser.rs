@@ -8,8 +8,9 @@ use std::os::unix::ffi::OsStringExt;
 
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 
-use super::Cli;
 use super::headings::OUTPUT;
+use super::outputs::NamedFiles;
+use super::{Cli, CliCommand};
 
 const JSON: &str = "json";
 
@@ -57,15 +58,23 @@ fn add_json(command: Command, parent: &str) -> Command {
 pub(crate) fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
     let mut args = Vec::from_iter(args.into_iter().map(Into::into));
     rename_json_file(&mut args);
+    rename_region_count(&mut args);
     super::fault::prepare(&mut args)?;
-    let matches = command().try_get_matches_from(args)?;
+    let mut command = command();
+    let matches = command.try_get_matches_from_mut(args)?;
     let mut innermost = &matches;
     while let Some((_, matches)) = innermost.subcommand() {
         innermost = matches;
     }
+    let cli = Cli::from_arg_matches(&matches)?;
+    let lab = match &cli.command {
+        CliCommand::Lab(lab) => Some(lab),
+        _ => None,
+    };
     Ok(Cli {
         json: matches!(innermost.try_get_one(JSON), Ok(Some(&true))),
-        ..Cli::from_arg_matches(&matches)?
+        files: NamedFiles::collect(&command, &matches).with_derived(lab),
+        ..cli
     })
 }
 
@@ -86,6 +95,27 @@ fn rename_json_file(args: &mut [OsString]) {
         {
             let rest = &args[at].as_encoded_bytes()["--json".len()..];
             args[at] = OsString::from_vec([b"--json-file", rest].concat());
+        }
+    }
+}
+
+/// Replaces `lab sim --regions NUMBER`, a former spelling, with `--region-count NUMBER`.
+fn rename_region_count(args: &mut [OsString]) {
+    if !args.iter().skip(1).take(2).eq(["lab", "sim"]) {
+        return;
+    }
+    for at in 3..args.len() {
+        let Some(rest) = args[at]
+            .to_str()
+            .and_then(|arg| arg.strip_prefix("--regions"))
+        else {
+            continue;
+        };
+        let value = rest
+            .strip_prefix('=')
+            .or_else(|| args.get(at + 1)?.to_str());
+        if value.is_some_and(|value| value.parse::<usize>().is_ok()) {
+            args[at] = format!("--region-count{rest}").into();
         }
     }
 }

@@ -51,7 +51,7 @@ enum ClusterError {
 /// Runs a `keyrum cluster` subcommand.
 pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
     match command {
-        Cluster::Up(args) => return cluster_up::run(args).await,
+        Cluster::Up(args) => return cluster_up::run(*args).await,
         Cluster::Status(args) => status::run(&args.status, args.check).await?,
         Cluster::Stop(selector) => stop(&selector).await?,
         Cluster::Kill(args) => control_node(args, NodeAction::Kill).await?,

@@ -3,6 +3,9 @@
 //! This process runs the *supervisor*, which starts and stops the nodes as child processes, and executes the requests
 //! that other `keyrum` commands send to its control socket. The endpoint proxies API requests to the nodes.
 
+mod plan;
+
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -11,10 +14,10 @@ use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery;
 use keyrum_control::host::child::ChildHost;
-use keyrum_control::host::proxy::ProxyEndpoint;
+use keyrum_control::host::proxy::{ProxyEndpoint, ProxyEndpointError};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
-use keyrum_control::supervisor::{Listeners, Provision, Supervisor, SupervisorSettings};
+use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_emulator::hooks::READY;
 use keyrum_node::assembly::{attestation_roots, check_data};
 use keyrum_node::data::{DataDir, UnlistedRegions, io_at};
@@ -22,11 +25,11 @@ use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::topology::Topology;
 use keyrum_node::{files, output};
 use keyrum_operator::exposure::network::Exposure;
-use keyrum_operator::identities::IdentitiesFile;
 use keyrum_operator::unlock;
 use keyrum_runtime::World;
 use keyrum_server::http::Server;
 
+use self::plan::Plan;
 use crate::commands::xks::mock_key_stores_error;
 use crate::serve::data_dir::claim_data_dir;
 use crate::serve::{banner, console};
@@ -40,11 +43,13 @@ const MULTI_HOST_ERROR: &str = "nothing was started: the topology file places no
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    let (topology, topology_text) = load_topology(&args)?;
-    let identities = topology.identities.as_deref().map(IdentitiesFile::read);
-    let identities = identities.transpose()?;
+    let Plan {
+        topology,
+        text,
+        contents,
+    } = load_plan(&args)?;
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
-    let _ = attestation_roots(&topology)?;
+    let _ = attestation_roots(topology.attestation_root.as_deref())?;
     let _ = topology.key_stores.load_backends()?;
     let data_dir = prepare_data_dir(&args, &world, &topology)?;
     let root = data_dir.root().to_owned();
@@ -53,7 +58,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     // Nodes read this copy of the topology, so a restarted node has the same settings even if the original file has
     // changed.
     let config = root.join("topology.toml");
-    files::replace(&config, topology_text.as_bytes()).map_err(io_at(&config))?;
+    files::replace(&config, text.as_bytes()).map_err(io_at(&config))?;
     let console_access = match data_dir.nodes().first() {
         Some(node) => console::access(&args.console, &topology, &data_dir, node)?,
         None => None,
@@ -73,7 +78,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         api_faults: host.proxy.api_faults.clone(),
         runs_command: false,
         first_use: false,
-        provision: provision_identities(identities),
+        provision: Arc::new(contents),
     };
     let cluster_id = data_dir.record().cluster_id.clone();
     let supervisor = Supervisor::new(&world, data_dir, host.clone(), settings);
@@ -101,9 +106,10 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     .await
 }
 
-/// Loads the topology, applies the flags to it, and checks that this command can run it. Also returns the file's text.
-fn load_topology(args: &cli::Up) -> Result<(Topology, String), Failure> {
-    let (mut topology, topology_text) = Topology::load_with_text(&args.config)?;
+/// Loads the topology and the deployment, and checks that this command can run them.
+fn load_plan(args: &cli::Up) -> Result<Plan, Failure> {
+    let mut plan = Plan::read(args)?;
+    let topology = &mut plan.topology;
     notices::warn_about_unknown(topology.regions.iter().map(|region| region.name.get_ref()));
     topology.bind = args.bind.unwrap_or(topology.bind);
     if args.power_loss.is_some() && !topology.test_clock {
@@ -114,7 +120,7 @@ fn load_topology(args: &cli::Up) -> Result<(Topology, String), Failure> {
     if topology.is_multi_host() && args.host.is_empty() {
         return Err(MULTI_HOST_ERROR.into());
     }
-    Ok((topology, topology_text))
+    Ok(plan)
 }
 
 /// Claims the data directory, and prepares it for the nodes.
@@ -157,14 +163,18 @@ async fn open_endpoint(
         console_access.control_api = control.is_enabled();
         console::create(world, topology, &cluster, console_access)
     });
-    let server = host
-        .proxy
-        .listen(world, topology, &args.config, console, control);
+    let config = args.config.as_deref().unwrap_or(Path::new(""));
+    let server = host.proxy.listen(world, topology, config, console, control);
     // If the start fails before any node has run, `discard` removes the files of a newly created data directory.
     let server = server
         .await
-        .inspect_err(|_| supervisor.data_dir().discard())?;
-    Ok(server)
+        .inspect_err(|_| supervisor.data_dir().discard());
+    server.map_err(|error| match error {
+        ProxyEndpointError::CannotListen { addr, cause, .. } if args.config.is_none() || args.port.is_some() => {
+            format!("cannot listen on {addr} ({cause}); choose another --port (0 picks a free port) or --bind address").into()
+        }
+        other => other.into(),
+    })
 }
 
 /// Starts the nodes, serves the control socket until a stop request or a signal arrives, and shuts the cluster down.
@@ -219,19 +229,4 @@ async fn run_until_stopped(
         supervisor.data_dir().root().display()
     ));
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the supervisor's callback that declares the topology's identities at startup and after each reset. The
-/// callback receives the nodes of the home Region, which manages the identities.
-fn provision_identities(identities: Option<IdentitiesFile>) -> Provision {
-    let identities = Arc::new(identities);
-    Box::new(move |home_nodes| {
-        let identities = identities.clone();
-        Box::pin(async move {
-            if let Some(identities) = &*identities {
-                output::print_best_effort(&identities.declare(&home_nodes).await?);
-            }
-            Ok(())
-        })
-    })
 }

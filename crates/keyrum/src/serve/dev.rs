@@ -6,7 +6,6 @@
 //! its Region runs. The *local-kms port* imitates the emulator of that name.
 
 mod command;
-mod layout;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,15 +20,17 @@ use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
 use keyrum_control::discovery::run_file::ClusterAddresses;
+use keyrum_control::host::NodeHost as _;
 use keyrum_control::host::in_process::InProcessHost;
+use keyrum_control::provision::wait_for_deliveries;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
-use keyrum_control::supervisor::{Listeners, Provision, Supervisor, SupervisorSettings};
+use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_crypto::Unlock;
+use keyrum_emulator::contents::{InitialContents, SummaryOutput};
 use keyrum_emulator::first_use::{FirstUseGate, FirstUsePolicy};
 use keyrum_emulator::hooks::{DevHooks, READY};
 use keyrum_emulator::init_scripts::InitScripts;
-use keyrum_emulator::seed::SeedFile;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
 use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
@@ -37,20 +38,20 @@ use keyrum_node::assembly::{
     NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings,
 };
 use keyrum_node::data::{DataDir, UnlistedRegions};
+use keyrum_node::deployment::Deployment;
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::output;
 use keyrum_node::topology::{AuditPlan, Topology};
 use keyrum_operator::exposure::network::Exposure;
-use keyrum_operator::identities::IdentitiesFile;
 use keyrum_operator::unlock;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::http::Tls;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use self::layout::{Layout, ignore_seed_error};
 use crate::commands::xks::mock_key_stores_error;
 use crate::serve::data_dir::claim_data_dir;
+use crate::serve::layout::Layout;
 use crate::serve::listen::EndpointListeners;
 use crate::serve::node::wait_for_stdin_close;
 use crate::serve::{banner, console, listen};
@@ -62,14 +63,17 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let mut world = World::real();
     world.tasks = tasks;
     check_stdin_flags(&args)?;
-    let layout = Layout::resolve(&args)?;
+    let mut layout = Layout::for_dev(&args)?;
     let scripts = InitScripts::find(&args.init)?;
     if let Some(url) = &args.forward {
         listen::check_upstream(url, &args.ports())?;
     }
     let (mut topology, tls) = build_topology(&args, &layout)?;
-    let identities = args.identities.as_deref().map(IdentitiesFile::read);
-    let identities = identities.transpose()?;
+    // With --hold-transient, the user wants to observe seeded replicas in the Creating state.
+    layout.contents.waits_for_replicas = topology.hold_transient.is_zero();
+    if !args.command.is_empty() {
+        layout.contents.summary = SummaryOutput::Stderr;
+    }
     let temp_dir = create_temp_dir(&args)?;
     let data = temp_dir
         .as_ref()
@@ -79,7 +83,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
 
     // Assemble the supervisor and the endpoint. No node starts until `Session::run`.
     let assembly = Assembly::new(&args, &world, &topology, unlock);
-    let supervisor = assembly.supervisor(dir, identities, layout.seeds, &layout.policy);
+    let supervisor = assembly.supervisor(dir, Arc::new(layout.contents), &layout.policy);
     let hooks = assembly.hooks(&supervisor, scripts, layout.has_data);
     let first_use = FirstUseGate::new(supervisor.clone(), &assembly.host, layout.policy);
     let endpoint = assembly.endpoint(&hooks, &first_use);
@@ -117,6 +121,58 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     Ok(code)
 }
 
+/// Runs `work` on a temporary cluster that has a deployment's contents, one node in each Region and no endpoint.
+pub(crate) async fn with_private_cluster<T>(
+    deployment: Deployment,
+    tasks: Tasks,
+    work: impl AsyncFnOnce(LocalCluster, &InitialContents) -> T,
+) -> Result<T, Failure> {
+    // `--until-stdin-closes` hides the cluster from other commands.
+    let line = "keyrum dev --ephemeral --until-stdin-closes --nodes=1 --port=0";
+    let cli::CliCommand::Dev(mut args) = cli::parser::parse(line.split(' '))?.command else {
+        unreachable!("the parsed command line is `keyrum dev`")
+    };
+    args.deployment = deployment;
+    let (mut signals, mut world) = (Signals::catch()?, World::real());
+    world.tasks = tasks;
+    let mut layout = Layout::for_dev(&args)?;
+    layout.contents.summary = SummaryOutput::Discard;
+    let (mut topology, _) = build_topology(&args, &layout)?;
+    // `work` examines the result of the deployment, not its progress.
+    topology.hold_transient = std::time::Duration::ZERO;
+    let temp_dir = create_temp_dir(&args)?.expect("the cluster is ephemeral");
+    let (dir, unlock) =
+        prepare_data_dir(&args, &world, temp_dir.path(), &mut topology, &mut signals).await?;
+    let (directory, contents) = (dir.root().to_owned(), Arc::new(layout.contents));
+    let assembly = Assembly::new(&args, &world, &topology, unlock);
+    let supervisor = assembly.supervisor(dir, contents.clone(), &layout.policy);
+    let session = async {
+        let listeners = Listeners {
+            endpoint: "http://127.0.0.1:0".to_owned(),
+            scheme: topology.scheme(),
+            socket: None,
+        };
+        supervisor.start(listeners).await?;
+        wait_for_deliveries(&assembly.host.local_services()).await;
+        let supervisor = Some(supervisor.clone() as _);
+        Ok(work(
+            LocalCluster {
+                directory,
+                supervisor,
+            },
+            &contents,
+        )
+        .await)
+    };
+    let outcome = tokio::select! {
+        outcome = session => outcome,
+        () = signals.next() => Err("interrupted".into()),
+    };
+    supervisor.begin_shutdown();
+    supervisor.stop().await;
+    outcome
+}
+
 fn check_stdin_flags(args: &cli::Dev) -> Result<(), Failure> {
     if args.until_stdin_closes && args.unlock_args.reads_standard_input() {
         return Err(
@@ -132,28 +188,21 @@ fn check_stdin_flags(args: &cli::Dev) -> Result<(), Failure> {
 fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<Tls>), Failure> {
     let port = args.ports()[0];
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
-    topology.propagation_delay = args.propagation_delay;
-    topology.propagation_affects_writes = args.propagation_affects_writes;
-    topology.hold_transient = args.hold_transient;
-    topology.enforce_iam = args.enforce_iam || localstack_enforces_iam();
+    topology.emulate(&args.deployment);
+    topology.enforce_iam |= localstack_enforces_iam();
     topology.set_timing(keyrum_consensus::Timing::new(
         args.heartbeat,
         args.election_timeout,
     )?);
     topology.allow_origins = args.allow_origin.clone();
     topology.set_weakest_reads(args.weakest_reads)?;
-    topology.attestation_root = args.attestation_root.clone();
     topology.key_stores = args.key_stores.to_settings();
     // Validate the attestation roots once here. Otherwise every node would read the file and fail separately.
-    let _ = attestation_roots(&topology)?;
+    let _ = attestation_roots(topology.attestation_root.as_deref())?;
     // Let the tags of a CreateKey request choose the key's ID and material, as in LocalStack.
     topology.custom_tags = true;
     (topology.tls_cert, topology.tls_key) = (args.tls_cert.clone(), args.tls_key.clone());
     let tls = api_tls(&topology).map_err(NodeError::from)?;
-    if let Some(factor) = args.request_quotas {
-        topology.request_quotas = true;
-        topology.request_quota_factor = factor;
-    }
     topology.audit = args.audit.clone().map(|dir| AuditPlan {
         folder: dir,
         required: args.audit_required,
@@ -265,31 +314,21 @@ impl<'a> Assembly<'a> {
         }
     }
 
-    /// Creates the supervisor, which provisions `identities` and `seeds` once the nodes run.
+    /// Creates the supervisor, which provisions `contents` once the nodes run.
     fn supervisor(
         &self,
         dir: DataDir,
-        identities: Option<IdentitiesFile>,
-        seeds: Option<SeedFile>,
+        contents: Arc<InitialContents>,
         policy: &FirstUsePolicy,
     ) -> Arc<Supervisor> {
         let runs_command = !self.args.command.is_empty();
-        let contents = InitialContents {
-            host: self.host.clone(),
-            identities,
-            seeds,
-            ignores_invalid_seed: self.args.ignore_invalid_seed,
-            // With --hold-transient, the user wants to observe seeded replicas in the Creating state.
-            waits_for_replicas: self.topology.hold_transient.is_zero(),
-            runs_command,
-        };
         let settings = SupervisorSettings {
             ready_file: self.args.ready_file.clone(),
             operator: None,
             api_faults: Some(self.api_faults.clone()),
             runs_command,
             first_use: policy.is_enabled,
-            provision: contents.into_provision(),
+            provision: contents,
         };
         Supervisor::new(self.world, dir, self.host.clone(), settings)
     }
@@ -399,45 +438,6 @@ impl<'a> Assembly<'a> {
         };
         exposure.warn(&api_listeners.addrs());
         Ok((api_listeners, local_kms_addr))
-    }
-}
-
-/// The identities and keys that are created at startup, and again after each reset.
-struct InitialContents {
-    host: Arc<InProcessHost>,
-    identities: Option<IdentitiesFile>,
-    seeds: Option<SeedFile>,
-    ignores_invalid_seed: bool,
-    waits_for_replicas: bool,
-    runs_command: bool,
-}
-
-impl InitialContents {
-    /// Returns the supervisor's callback that creates these identities and keys. The callback receives the nodes of the
-    /// home Region, which manages the identities.
-    fn into_provision(self) -> Provision {
-        let contents = Arc::new(self);
-        Box::new(move |home_nodes| {
-            let contents = contents.clone();
-            Box::pin(async move {
-                if let Some(identities) = &contents.identities {
-                    print_status(
-                        contents.runs_command,
-                        &identities.declare(&home_nodes).await?,
-                    );
-                }
-                if let Some(seeds) = &contents.seeds {
-                    let services = contents.host.services();
-                    let nodes = services.iter().map(|(region, node)| (region.clone(), node));
-                    let nodes = nodes.collect();
-                    let summary = seeds.apply(&nodes, contents.waits_for_replicas).await;
-                    let is_ignored = contents.ignores_invalid_seed && seeds.can_be_incomplete();
-                    let summary = summary.or_else(|error| ignore_seed_error(error, is_ignored))?;
-                    print_status(contents.runs_command, &summary);
-                }
-                Ok(())
-            })
-        })
     }
 }
 

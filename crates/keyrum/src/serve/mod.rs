@@ -6,5 +6,6 @@ mod console;
 mod data_dir;
 pub(crate) mod dev;
 pub(crate) mod endpoint;
+pub(crate) mod layout;
 pub(crate) mod listen;
 pub(crate) mod node;

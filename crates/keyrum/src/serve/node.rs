@@ -127,6 +127,11 @@ impl NodeSetup {
         if !args.supervised {
             keyrum_node::data::hide_from_git(data_dir.root());
             exposure::warn_about_exposed_files(&data_dir, &topology);
+            if !topology.seed_files.is_empty() {
+                output::print_stderr(
+                    "keyrum: warning: a single node does not load `seed_files`; `keyrum cluster up` does",
+                );
+            }
         }
         let unlock_file = args.unlock_args.unlock.as_deref();
         let unlock = match supervisor_keys {

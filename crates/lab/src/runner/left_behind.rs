@@ -49,7 +49,7 @@ pub async fn inspect(
             .regions
             .iter()
             .position(|name| *name == call.region);
-        targets.extend(region.map(|region| (region, call.caller, key)));
+        targets.extend(region.map(|region| (region, call.account().to_owned(), key)));
     }
     if targets.is_empty() {
         return;
@@ -62,7 +62,7 @@ pub async fn inspect(
             recorder.clone(),
             client_number,
         );
-        client.caller.account = account;
+        client.caller.account = Some(account);
         let mut inspector = Inspector { client, region };
         match key {
             Some(key) => inspector.list_grants(&key).await,
@@ -85,7 +85,8 @@ pub fn inspector_client(context: &WorkloadContext) -> (ClientTask, Rc<ClientProg
         while context.phase.get() < Phase::FinalReads {
             sleep(RETRY_INTERVAL).await;
         }
-        let (host, seeded_keys) = (&context.hosts[0], BTreeSet::new());
+        let host = &context.hosts[0];
+        let seeded_keys = host.cluster.seeded_keys.borrow().clone();
         inspect(&host.world, &host.cluster, &context.recorder, &seeded_keys).await;
         own_progress.is_finished.set(true);
     });

@@ -94,6 +94,10 @@ impl Program {
         if let Some(mode) = topology.default_reads() {
             proxy = proxy.with_default_read_mode(mode);
         }
+        let deployment = topology.deployment();
+        if deployment.request_quotas.is_some() {
+            proxy = proxy.with_single_node_routing();
+        }
         let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(
             cluster.data_dir.clone(),
         )));
@@ -113,7 +117,8 @@ impl Program {
         let accounts =
             initial_state::accounts_by_access_key(&cluster.data_dir, &regions[0]).await?;
         let endpoint =
-            RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts);
+            RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
+                .with_default_account(deployment.account);
         let options = Options {
             // Drop the requests that a client abandons, so that they are recorded with an unknown outcome.
             drops_abandoned: true,

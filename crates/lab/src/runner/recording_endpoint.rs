@@ -18,9 +18,10 @@ use keyrum_server::decision::CallDecision;
 use keyrum_server::http::{Handler, IncomingRequest};
 use keyrum_server::protocol::query_response::{account_in, member};
 use keyrum_server::sigv4::SignatureClaim;
+use keyrum_types::AccountId;
 use serde_json::Value;
 
-use crate::experiment::{Outcome, PROGRAM_CLIENT_PREFIX};
+use crate::experiment::{DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
 use crate::workload::api::outcome_of;
 use crate::workload::recorder::{CallStart, Recorder};
 
@@ -31,6 +32,8 @@ pub struct RecordingEndpoint {
     lanes: Mutex<Vec<Lane>>,
     /// The Region of unsigned calls.
     default_region: String,
+    /// The account of undeclared access keys, unless it is that of a call without a `caller`.
+    default_account: Option<String>,
     /// The accounts of the declared access keys, and of those that STS has issued to the program.
     accounts: Mutex<BTreeMap<String, String>>,
 }
@@ -55,8 +58,17 @@ impl RecordingEndpoint {
             recorder,
             lanes: Mutex::default(),
             default_region,
+            default_account: None,
             accounts: Mutex::new(accounts),
         }
+    }
+
+    /// Sets the account to which the cluster assigns undeclared access keys.
+    pub fn with_default_account(mut self, account: Option<AccountId>) -> Self {
+        self.default_account = account
+            .map(|account| account.to_string())
+            .filter(|account| account != DEFAULT_ACCOUNT);
+        self
     }
 
     /// Returns the account of an access key ID, if it is known. An undeclared ID of 12 digits is itself an account ID.
@@ -161,6 +173,7 @@ impl Handler for RecordingEndpoint {
                     Some(claim) => (self.account(claim.access_key()), claim.region()),
                     None => (None, self.default_region.as_str()),
                 };
+                let caller = caller.or_else(|| self.default_account.clone());
                 let input = serde_json::from_slice(&request.body).unwrap_or(Value::Null);
                 let call_number = self.recorder.start_call(CallStart {
                     client,

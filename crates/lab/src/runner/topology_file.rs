@@ -1,7 +1,5 @@
 //! Generates the topology file for a scenario's cluster.
 
-use serde_json::Value;
-
 use super::{hosts, packets};
 use crate::scenario::Scenario;
 
@@ -9,16 +7,13 @@ use crate::scenario::Scenario;
 /// address.
 pub(super) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool) -> String {
     let topology = &scenario.topology;
-    let delay_ms = topology.propagation_delay.as_millis();
-    let mut text = format!(
-        "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n\
-         propagation_delay = \"{delay_ms}ms\"\n"
-    );
+    let mut text =
+        "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n".to_owned();
+    text += &topology.deployment().to_toml();
     let timing = topology.timing();
     for (key, value) in [
         ("heartbeat", timing.heartbeat()),
         ("election_timeout", timing.election_timeout()),
-        ("hold_transient", topology.hold_transient),
     ] {
         text += &format!("{key} = \"{}\"\n", humantime::format_duration(value));
     }
@@ -26,10 +21,6 @@ pub(super) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool)
         text += &format!("snapshot_entries = {every}\n");
     }
     text += &format!("node_round_trip_ms = {}\n", topology.node_round_trip_ms);
-    if let Some(file) = topology.identities() {
-        // A JSON string is a valid TOML string.
-        text += &format!("identities = {}\n", Value::from(file.to_string_lossy()));
-    }
     if on_hosts {
         // This setting confirms that anyone on the network may use the keys. It is safe, because the network is private
         // to this run.

@@ -13,14 +13,16 @@ use keyrum_peers::faults::{Fault, FaultScope, NodeOrRegion, PartitionShape};
 use keyrum_types::{NodeId, Region};
 
 use super::effect::{ClockChange, DiskChange, Effect, Link, LinkChange, StopMode};
-use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting, Unsynced};
+use super::{FaultKind, FaultPlan, NodeChoice, Origin, Setting, Unsynced};
 use crate::experiment::FaultWindow;
 use crate::node_choice::next_node;
 
 impl FaultPlan {
     /// Returns the fault's Region. The planner sets one for every fault that does not wait for an event.
     pub fn region(&self) -> Region {
-        let name = self.region.as_deref().unwrap_or(REGIONS[0]);
+        let Some(name) = &self.region else {
+            return crate::names::region(0);
+        };
         name.parse()
             .expect("Region names were validated when the scenario was parsed")
     }

@@ -21,6 +21,7 @@ mod workloads;
 mod cross_table;
 mod fault_names;
 mod key_store_faults;
+mod limits;
 mod overrides;
 mod planner;
 #[cfg(test)]
@@ -41,9 +42,9 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use crate::formatting::list;
+pub use crate::names::REGIONS;
 use crate::script::Script;
 use crate::workload::WorkloadKind;
-pub use crate::workload::cluster_map::REGIONS;
 
 pub use crate::node_choice::NodeChoice;
 pub use events::Event;
@@ -53,6 +54,7 @@ use fault_plan::some_time;
 pub use fault_plan::{FaultPlan, Offset, Origin, Unsynced};
 pub use key_store_faults::StoreFault;
 pub use keyrum_peers::faults::{Direction, Rate};
+pub use limits::NodeLimits;
 pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
@@ -90,6 +92,9 @@ pub struct Scenario {
     /// one. Default: none.
     #[serde(default)]
     without: Option<Spanned<Without>>,
+    /// Internal limits of the nodes, such as batch sizes.
+    #[serde(default)]
+    limits: Option<Spanned<NodeLimits>>,
     /// Latency and packet loss between pairs of Regions for the whole run, each in a `[[link]]` table.
     #[serde(default, rename = "link")]
     links: Vec<Spanned<LinkPlan>>,
@@ -142,7 +147,8 @@ pub struct Random {
     /// The mean number of faults per minute in each Region. It must be above 0 and at most 600.
     per_minute: Spanned<f64>,
     /// The events that trigger additional random faults. The lab also injects the crashes, partitions and membership
-    /// changes that cause Raft events. `keyrum lab run` ignores `"all"` and rejects a list.
+    /// changes that cause Raft events. `keyrum lab run` ignores `"all"` and rejects a list. `"all"` omits
+    /// `vote-cast` and `node-restarted`.
     #[serde(default)]
     events: Option<Spanned<RandomEvents>>,
     /// The mean number of event-triggered faults per minute in each Region, above 0 and at most 600. This field
@@ -457,6 +463,14 @@ impl Scenario {
             .unwrap_or_default()
     }
 
+    /// Returns the `[limits]` table.
+    pub fn limits(&self) -> NodeLimits {
+        self.limits
+            .as_ref()
+            .map(|limits| *limits.get_ref())
+            .unwrap_or_default()
+    }
+
     /// Returns the faults of the `[[fault]]` tables.
     pub fn faults(&self) -> impl Iterator<Item = &FaultPlan> {
         self.faults.iter().map(Spanned::get_ref)
@@ -499,7 +513,16 @@ impl Scenario {
             let checked = without.get_ref().check(execution_mode);
             checked.map_err(|message| (without.span().start, message))?;
         }
-        self.topology.check(execution_mode)?;
+        if let Some(limits) = self
+            .limits
+            .as_ref()
+            .filter(|_| execution_mode != ExecutionMode::Simulation)
+        {
+            let message =
+                "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
+            return Err((limits.span().start, message.to_owned()));
+        }
+        self.topology.check()?;
         if let Some(random) = &self.random {
             random.check(execution_mode, &self.topology)?;
         }
@@ -640,6 +663,7 @@ impl Random {
             None => Vec::new(),
             Some(RandomEvents::Some(events)) => events.clone(),
             Some(RandomEvents::All(AllKinds::All)) => Event::all()
+                .filter(|event| !matches!(event, Event::VoteCast | Event::NodeRestarted))
                 .filter(|event| event.check(ExecutionMode::Simulation, topology).is_ok())
                 .collect(),
         }

@@ -6,11 +6,13 @@
 use std::fmt;
 use std::str::FromStr;
 
+use keyrum_node::deployment::Deployment;
+use keyrum_types::Region;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use crate::formatting::list;
-use crate::workload::cluster_map::REGIONS;
+use crate::names::REGIONS;
 
 /// The settings that have a short name, grouped by the table that contains them (`""` for the top level). Other
 /// settings need their full path.
@@ -23,6 +25,15 @@ const SHORT_NAMES: [(&str, &[&str]); 5] = [
             "snapshot_every",
             "propagation_delay",
             "hold_transient",
+            "propagation_affects_writes",
+            "request_quotas",
+            "request_quota_factor",
+            "attestation_root",
+            "seed_files",
+            "seed_parameters",
+            "identities",
+            "enforce_iam",
+            "account",
             "node_round_trip_ms",
             "heartbeat",
             "election_timeout",
@@ -67,6 +78,19 @@ impl fmt::Display for Override {
 }
 
 impl Override {
+    /// Returns the settings that a deployment's flags stand for, followed by `others`.
+    pub fn with_deployment(deployment: &Deployment, others: &[Self]) -> Vec<Self> {
+        let names = Vec::from_iter(deployment.regions.iter().map(Region::as_str));
+        let regions =
+            (!names.is_empty()).then(|| ("regions", serde_json::json!(names).to_string()));
+        let settings = regions.into_iter().chain(deployment.settings());
+        let settings = settings.map(|(name, value)| Self {
+            name: name.to_owned(),
+            value,
+        });
+        settings.chain(others.iter().cloned()).collect()
+    }
+
     /// Returns the setting's full path.
     pub(crate) fn path(&self) -> Vec<&str> {
         let short = SHORT_NAMES
@@ -78,7 +102,7 @@ impl Override {
         table.into_iter().chain(self.name.split('.')).collect()
     }
 
-    /// Sets the value in a parsed scenario file. A missing `[topology]` table or missing `[[link]]` tables are created.
+    /// Sets the value in a parsed scenario file. Missing `[topology]`, `[limits]` and `[[link]]` tables are created.
     /// The short name `reads` also applies to each workload's readers.
     pub(super) fn apply<'i>(&'i self, root: &mut DeTable<'i>) -> Result<(), String> {
         let path = self.path();
@@ -96,8 +120,8 @@ impl Override {
             Spanned::into_inner,
         );
         match path[0] {
-            "topology" if !root.contains_key("topology") => {
-                insert(root, "topology", DeValue::Table(DeTable::new()))
+            table @ ("topology" | "limits") if !root.contains_key(table) => {
+                insert(root, table, DeValue::Table(DeTable::new()))
             }
             "link" if !root.contains_key("link") => {
                 let links = link_all_regions(root)?;
@@ -114,7 +138,18 @@ impl Override {
                 "the scenario's [values] table has no `{name}`; add it to the file"
             ));
         }
-        set(root, &path, &value)?;
+        match path[..] {
+            // An account ID looks like a number.
+            ["topology", "account"] if !value.is_str() => {
+                set(root, &path, &DeValue::String(self.value.as_str().into()))?
+            }
+            _ => set(root, &path, &value)?,
+        }
+        if path == ["topology", "seed_files"]
+            && let Some(DeValue::Table(topology)) = root.get_mut("topology").map(Spanned::get_mut)
+        {
+            topology.remove("seed");
+        }
         if self.name == "reads" {
             let workloads = root
                 .get_mut("workload")

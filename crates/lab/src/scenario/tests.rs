@@ -144,9 +144,9 @@ fn invalid_settings_are_reported_with_their_line() {
             "a number from 1 to 3, or a list of Region names",
         ),
         (
-            "[topology]\nregions = [\"eu-west-1\"]",
+            "[topology]\nrequest_quota_factor = 0.5",
             4,
-            "these Regions, in this order: us-east-1, eu-west-1, us-west-2",
+            "requires `request_quotas = true`",
         ),
         (
             "[topology]\nregions = [\"us-east-1\", \"us-east-1\"]",
@@ -592,7 +592,7 @@ fn the_tables_are_checked_against_each_other() {
         ),
         (
             "[topology]\nseed = 'seed.yaml'".to_owned(),
-            "use `keyrum lab run",
+            "cannot read the `seed` file",
         ),
     ] {
         let error = check(tables).unwrap_err().to_string();

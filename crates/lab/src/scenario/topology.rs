@@ -1,17 +1,20 @@
 //! Parses and validates the `[topology]` table of a scenario file.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use keyrum_consensus::{Timing, TimingError};
-use keyrum_node::topology::{link, wait};
-use keyrum_types::{NodeId, Region};
+use keyrum_node::deployment::{
+    Deployment, SeedParameter, SeedSource, default_account, seed_parameters,
+};
+use keyrum_node::topology::{from_text, link, wait};
+use keyrum_types::{AccountId, NodeId, Region};
 use serde::Deserialize;
 use toml::Spanned;
 
 use super::NodeChoice;
-use super::{ExecutionMode, REGIONS, ValidationError, time};
+use super::{REGIONS, ValidationError, time};
 
 /// The maximum number of Regions.
 pub const REGIONS_MAX: usize = 3;
@@ -22,7 +25,7 @@ pub const NODES_MAX: NodeId = 5;
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
-    /// The number of Regions, from 1 to 3, or their names. A simulation always uses `us-east-1`, `eu-west-1` and
+    /// The number of Regions, from 1 to 3, or their names. A number selects from `us-east-1`, `eu-west-1` and
     /// `us-west-2`, in this order.
     #[serde(default = "all_regions")]
     regions: Spanned<Regions>,
@@ -44,17 +47,38 @@ pub struct Topology {
     /// that a round trip takes in a simulation anyway.
     #[serde(default, deserialize_with = "link::round_trip_ms")]
     pub node_round_trip_ms: u32,
-    /// An identity file with the accounts, users and roles that your application uses. Only `keyrum lab run` supports
-    /// it. A relative path is resolved from the working directory.
+    /// An identity file with the accounts, users and roles that exist when the run starts. Every relative path in this
+    /// table is resolved from the working directory.
     #[serde(default)]
     identities: Option<Spanned<PathBuf>>,
-    /// A seed file with the keys that exist when your application starts. Only `keyrum lab run` supports it. A relative
-    /// path is resolved from the working directory.
+    /// The seed files, templates and `cdk.out` directories whose keys and roles exist when the run starts, each written as
+    /// for `--seed-file`.
     #[serde(default)]
-    seed: Option<Spanned<PathBuf>>,
-    /// The parameters of a template in `seed`, each as `"NAME=VALUE"`.
+    seed_files: Vec<Spanned<SeedSource>>,
+    /// A single seed file, which is loaded before `seed_files`.
     #[serde(default)]
-    pub seed_parameters: Vec<String>,
+    seed: Option<Spanned<SeedSource>>,
+    /// The parameters of the templates, each as `"NAME=VALUE"`.
+    #[serde(default, deserialize_with = "seed_parameters")]
+    seed_parameters: Vec<SeedParameter>,
+    /// Enforces every account, as `--enforce-iam` does.
+    #[serde(default)]
+    enforce_iam: bool,
+    /// The AWS account of the seed files, of the workloads, and of callers that name none. Default: `"000000000000"`.
+    #[serde(default = "default_account", deserialize_with = "from_text")]
+    account: AccountId,
+    /// Whether `propagation_delay` hides earlier writes from writes too.
+    #[serde(default)]
+    propagation_affects_writes: bool,
+    /// A PEM file with the root certificates for attestation documents. Default: the AWS Nitro Enclaves root.
+    #[serde(default)]
+    attestation_root: Option<Spanned<PathBuf>>,
+    /// Throttles each account at the default request quotas of AWS KMS.
+    #[serde(default)]
+    request_quotas: bool,
+    /// The factor by which `request_quotas` multiplies the AWS quotas. It must be greater than 0. Default: `1`.
+    #[serde(default)]
+    request_quota_factor: Option<Spanned<f64>>,
     /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
     /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
     #[serde(default)]
@@ -140,36 +164,63 @@ impl Topology {
         }
     }
 
-    /// Returns the identity file.
-    pub fn identities(&self) -> Option<&Path> {
-        self.identities
-            .as_ref()
-            .map(|file| file.get_ref().as_path())
-    }
-
-    /// Returns the seed file.
-    pub fn seed(&self) -> Option<&Path> {
-        self.seed.as_ref().map(|file| file.get_ref().as_path())
-    }
-
-    /// Checks that the identity file and the seed file are readable, and that the run is not a simulation if either is
-    /// set.
-    fn check_files(&self, execution_mode: ExecutionMode) -> Result<(), ValidationError> {
-        for (name, file) in [("identities", &self.identities), ("seed", &self.seed)] {
-            let Some(file) = file else { continue };
-            let problem = match (execution_mode, std::fs::File::open(file.get_ref())) {
-                (ExecutionMode::Simulation, _) => format!(
-                    "`{name}` prepares the cluster for your own application, which cannot run in a simulation; use `keyrum lab run FILE -- COMMAND`"
-                ),
-                (_, Err(cause)) => format!(
-                    "cannot read the `{name}` file {}: {cause}",
-                    file.get_ref().display()
-                ),
-                (_, Ok(_)) => continue,
-            };
-            return Err((file.span().start, problem));
+    /// Returns the deployment that this table describes.
+    pub fn deployment(&self) -> Deployment {
+        let path = |file: &Option<Spanned<PathBuf>>| file.clone().map(Spanned::into_inner);
+        let seeds = self.seed.iter().chain(&self.seed_files).cloned();
+        let factor = self
+            .request_quota_factor
+            .clone()
+            .map_or(1.0, Spanned::into_inner);
+        let region = |name: &String| {
+            name.parse()
+                .expect("the names were validated when the scenario was parsed")
+        };
+        Deployment {
+            regions: self.regions().iter().map(region).collect(),
+            seed_files: seeds.map(Spanned::into_inner).collect(),
+            seed_parameters: self.seed_parameters.clone(),
+            identities: path(&self.identities),
+            enforce_iam: self.enforce_iam,
+            account: Some(self.account),
+            propagation_delay: Some(self.propagation_delay),
+            propagation_affects_writes: self.propagation_affects_writes,
+            hold_transient: Some(self.hold_transient),
+            attestation_root: path(&self.attestation_root),
+            request_quotas: self.request_quotas.then_some(factor),
         }
-        Ok(())
+    }
+
+    /// Checks that the deployment's files exist, and that its quota factor has an effect.
+    fn check_deployment(&self) -> Result<(), ValidationError> {
+        let seeds = self.seed.iter().chain(&self.seed_files);
+        let mut files =
+            Vec::from_iter(seeds.map(|seed| ("seed", seed.span(), &seed.get_ref().path)));
+        for (name, file) in [
+            ("identities", &self.identities),
+            ("attestation_root", &self.attestation_root),
+        ] {
+            files.extend(
+                file.as_ref()
+                    .map(|file| (name, file.span(), file.get_ref())),
+            );
+        }
+        for (name, span, file) in files {
+            std::fs::metadata(file).map_err(|cause| {
+                (
+                    span.start,
+                    format!("cannot read the `{name}` file {}: {cause}", file.display()),
+                )
+            })?;
+        }
+        let is_usable = |factor: f64| self.request_quotas && factor > 0.0 && factor.is_finite();
+        match &self.request_quota_factor {
+            Some(factor) if !is_usable(*factor.get_ref()) => {
+                let message = "`request_quota_factor` must be greater than 0, and requires `request_quotas = true`";
+                Err((factor.span().start, message.to_owned()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the Raft timing, or an error at the position of the invalid setting.
@@ -188,9 +239,9 @@ impl Topology {
         })
     }
 
-    /// Validates the whole table for this execution mode.
-    pub(super) fn check(&self, execution_mode: ExecutionMode) -> Result<(), ValidationError> {
-        self.check_files(execution_mode)?;
+    /// Validates the whole table.
+    pub(super) fn check(&self) -> Result<(), ValidationError> {
+        self.check_deployment()?;
         self.checked_timing()?;
         let offset = self.regions.span().start;
         let names = self.regions();
@@ -214,14 +265,6 @@ impl Topology {
             if names[..nth].contains(name) {
                 return Err((offset, format!("Region {name} is listed twice")));
             }
-        }
-        if execution_mode == ExecutionMode::Simulation && names[..] != REGIONS[..count] {
-            let message = format!(
-                "a simulation uses these Regions, in this order: {}; set `regions` to the start \
-                 of this list, or to a number",
-                REGIONS.join(", ")
-            );
-            return Err((offset, message));
         }
         if !(1..=NODES_MAX).contains(&self.nodes()) {
             let message = format!("a Region must have 1 to {NODES_MAX} nodes");
@@ -249,6 +292,13 @@ impl Default for Topology {
             seed_parameters: Vec::new(),
             identities: None,
             seed: None,
+            seed_files: Vec::new(),
+            enforce_iam: false,
+            account: default_account(),
+            propagation_affects_writes: false,
+            attestation_root: None,
+            request_quotas: false,
+            request_quota_factor: None,
             heartbeat: None,
             election_timeout: None,
         }

@@ -1,10 +1,18 @@
 //! Determines whom a line's `as=CALLER` stands for, given the users and roles that the cluster starts with.
 
+use keyrum_state::Stacks;
 use keyrum_types::{AccountId, IamName, PrincipalError, PrincipalName};
 
 use super::{Action, Statement};
-use crate::experiment::DEFAULT_ACCOUNT;
+use crate::names::account as default_account;
 use crate::workload::api::Caller;
+
+/// The ARNs of a cluster's users and roles, and their logical IDs.
+#[derive(Default)]
+pub(super) struct Principals {
+    pub(super) arns: Vec<String>,
+    pub(super) stacks: Stacks,
+}
 
 /// The value of `as`.
 #[derive(Debug, Default, PartialEq)]
@@ -16,10 +24,6 @@ pub(super) enum NamedCaller {
     Role(IamName),
     /// A name alone. It must be that of a role, unless the cluster has no users and roles at all.
     Bare(IamName),
-}
-
-fn default_account() -> AccountId {
-    DEFAULT_ACCOUNT.parse().expect("the constant has 12 digits")
 }
 
 impl NamedCaller {
@@ -40,7 +44,7 @@ impl NamedCaller {
     }
 
     /// Returns the existing role that is meant, or `None` for a root user and in a cluster without users and roles.
-    fn look_up(&self, arns: &[String]) -> Option<Result<IamName, PrincipalError>> {
+    fn look_up(&self, known: &Principals) -> Option<Result<IamName, PrincipalError>> {
         let role = match self {
             Self::DefaultRoot | Self::Root(_) => return None,
             Self::Bare(role) => role.clone(),
@@ -49,16 +53,21 @@ impl NamedCaller {
                 ..role.clone()
             },
         };
-        (!arns.is_empty()).then(|| role.resolve_role(default_account(), arns))
+        let Principals { arns, stacks } = known;
+        (!arns.is_empty()).then(|| {
+            stacks
+                .expand_role(&role, arns)?
+                .resolve_role(default_account(), arns)
+        })
     }
 
-    /// Returns the identity to call as. `arns` are those of the cluster's users and roles.
-    pub(super) fn resolve(&self, arns: &[String]) -> Caller {
+    /// Returns the identity to call as.
+    pub(super) fn resolve(&self, known: &Principals) -> Caller {
         let (account, role) = match self {
             Self::DefaultRoot => (None, None),
             Self::Root(account) => (Some(*account), None),
             Self::Role(written) | Self::Bare(written) => {
-                let found = self.look_up(arns).and_then(Result::ok);
+                let found = self.look_up(known).and_then(Result::ok);
                 // A wrong path stays, so that STS rejects it.
                 let role = found
                     .as_ref()
@@ -75,14 +84,15 @@ impl NamedCaller {
 }
 
 /// Returns a warning for each line that acts as an unknown role. Fails if a name alone does not select one role.
-pub(super) fn check(statements: &[Statement], arns: &[String]) -> Result<Vec<String>, String> {
+pub(super) fn check(statements: &[Statement], known: &Principals) -> Result<Vec<String>, String> {
     let mut warnings = Vec::new();
     for Statement { line, action, .. } in statements {
         if let Action::Repeat(_, block) | Action::Clients(_, block) = action {
-            warnings.extend(check(block, arns)?);
+            warnings.extend(check(block, known)?);
         } else if let Action::Call(call) = action
-            && let Some(Err(error)) = call.caller.look_up(arns)
+            && let Some(Err(error)) = call.caller.look_up(known)
         {
+            let is_ambiguous = matches!(error, PrincipalError::Ambiguous(..));
             let problem = match error {
                 // `keyrum identity list` cannot show a cluster that lasts for one run.
                 PrincipalError::Unknown(name, similar) if similar.is_empty() => {
@@ -92,7 +102,7 @@ pub(super) fn check(statements: &[Statement], arns: &[String]) -> Result<Vec<Str
                 }
                 error => error.to_string(),
             };
-            if matches!(call.caller, NamedCaller::Bare(_)) {
+            if is_ambiguous || matches!(call.caller, NamedCaller::Bare(_)) {
                 return Err(format!("line {line}: {problem}"));
             }
             warnings.push(format!(

@@ -21,6 +21,7 @@ use super::recorder::{CallStart, Recorder};
 use super::session::Session;
 use super::transport::{ClientHost, Connection, RESPONSE_TIMEOUT};
 use crate::experiment::{DEFAULT_ACCOUNT, Outcome};
+use crate::names;
 use crate::seeded_rng::SeededRng;
 
 /// The number of attempts that an AWS SDK makes for one call. Source: AWS SDKs and Tools Reference Guide, "Retry
@@ -61,6 +62,14 @@ pub struct Caller {
     pub account: Option<String>,
     /// A role of the account, which the client assumes before each request.
     pub role: Option<String>,
+}
+
+impl Caller {
+    fn account(&self) -> String {
+        self.account
+            .clone()
+            .unwrap_or_else(|| names::account().to_string())
+    }
 }
 
 /// A KMS client that makes one call at a time, and records each attempt in the history.
@@ -161,6 +170,38 @@ impl RecordingClient {
         outcome
     }
 
+    /// Sends one IAM request through the endpoint, as the account's root user. It is neither retried nor recorded, and
+    /// the outcome omits the response.
+    pub(crate) async fn call_iam(&mut self, action: &str, parameters: &[(&str, &str)]) -> Outcome {
+        let request = Request {
+            region: 0,
+            node: None,
+            operation: action,
+            input: &Value::Null,
+            reads: ReadMode::Linearizable,
+        };
+        let http = self
+            .request_builder(request, &self.caller.account(), "iam")
+            .header("content-type", "application/x-www-form-urlencoded");
+        let mut form = format!("Action={action}&Version=2010-05-08");
+        form.extend(
+            parameters
+                .iter()
+                .map(|(name, value)| format!("&{name}={}", percent_encode(value))),
+        );
+        match self.send(request, http, form).await {
+            Ok(response) => {
+                let error = serde_json::json!({ "__type": member(response.body(), "Code") });
+                outcome_of(
+                    response.status().as_u16(),
+                    response.status().is_server_error(),
+                    error,
+                )
+            }
+            Err(outcome) => outcome,
+        }
+    }
+
     /// Makes one attempt and records it in the history.
     async fn recorded_attempt(&mut self, request: Request<'_>, is_retry: bool) -> Attempt {
         self.last_call = self.recorder.start_call(CallStart {
@@ -168,7 +209,7 @@ impl RecordingClient {
             region: &self.host.cluster.regions[request.region],
             node: request.node,
             operation: request.operation,
-            caller: self.caller.account.as_deref(),
+            caller: Some(&*self.caller.account()).filter(|account| *account != DEFAULT_ACCOUNT),
             role: self.caller.role.as_deref(),
             reads: Some(request.reads.name().into()),
             input: request.input,
@@ -232,6 +273,12 @@ impl RecordingClient {
         {
             return (Outcome::Unknown(reason), is_transient);
         }
+        // A request over its quota is not executed, so the error says nothing about the key.
+        if let Some(error @ "ThrottlingException") = outcome.error()
+            && self.cluster().has_quotas.get()
+        {
+            return (Outcome::NotDone(error.to_owned()), true);
+        }
         let is_transient = !outcome.is_definite() || outcome.error() == Some("ThrottlingException");
         (outcome, is_transient)
     }
@@ -279,11 +326,7 @@ impl RecordingClient {
         request: Request<'_>,
         flag: Option<HeaderName>,
     ) -> Result<Outcome, Outcome> {
-        let account = self
-            .caller
-            .account
-            .clone()
-            .unwrap_or_else(|| DEFAULT_ACCOUNT.to_owned());
+        let account = self.caller.account();
         // Without a role, the account ID serves as the access key ID.
         let http = self
             .request_builder(request, &account, "kms")
@@ -345,10 +388,9 @@ impl RecordingClient {
                 .header("content-type", "application/x-www-form-urlencoded")
         };
         let path = Vec::from_iter(role.split('/').map(percent_encode)).join("/");
+        let arn = names::iam_arn(account, &format!("role/{path}"));
         let form = |action: &str, parameter: &str| {
-            format!(
-                "Action={action}&Version=2011-06-15&RoleSessionName=lab&{parameter}=arn:aws:iam::{account}:role/{path}"
-            )
+            format!("Action={action}&Version=2011-06-15&RoleSessionName=lab&{parameter}={arn}")
         };
         let mut response = self
             .send(request, http(self), form("AssumeRole", "RoleArn"))

@@ -1,13 +1,15 @@
 //! The Regions and node addresses of a run's cluster, as its clients know them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use keyrum_endpoint::ProxyTarget;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_types::NodeId;
+
+use crate::names;
 
 /// Identifies a node within the cluster, by its Region and its node ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,22 +20,19 @@ pub struct NodeLocation {
     pub node: NodeId,
 }
 
-/// The names of the Regions of a scenario that specifies only their number.
-pub const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "us-west-2"];
-
 impl NodeLocation {
     /// Returns the name of the node's host in a simulation.
     pub fn host(self) -> String {
         match self.region {
             0 => format!("node-{}", self.node),
-            other => format!("{}-{}", REGIONS[other], self.node),
+            other => format!("{}-{}", names::region(other), self.node),
         }
     }
 }
 
 impl fmt::Display for NodeLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", REGIONS[self.region], self.node)
+        write!(f, "{}/{}", names::region(self.region), self.node)
     }
 }
 
@@ -47,6 +46,10 @@ pub struct ClusterMap {
     pub regions: Vec<String>,
     /// The injected API faults, which apply to every client of this cluster.
     pub api_faults: Arc<ApiFaults>,
+    /// Whether the nodes enforce request quotas. Each does so separately, so the endpoint routes to only one of them.
+    pub has_quotas: Cell<bool>,
+    /// The IDs of the keys that existed before the run.
+    pub seeded_keys: RefCell<BTreeSet<String>>,
     nodes: RefCell<BTreeMap<NodeLocation, String>>,
     version: Cell<u64>,
     pub(super) trusted_routes: Option<TrustedRoutes>,

@@ -5,7 +5,8 @@
 //! the responses.
 //!
 //! A client that verified its own responses would be a second checker, which no other workload or application could
-//! use. The exception is the `key-stores` workload, which needs the state of the mock stores.
+//! use. The exceptions are `key-stores`, which needs the state of the mock stores, and `identities`, whose IAM calls are
+//! not in the history.
 
 pub mod api;
 mod client;
@@ -17,6 +18,7 @@ mod transport;
 mod worker;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -63,6 +65,10 @@ pub enum WorkloadKind {
     /// Each client replicates, moves, rotates, deletes and uses its own multi-Region keys. This kind needs at least two
     /// Regions.
     Families,
+    /// Clients import, delete and rotate the key material of shared keys, and use those keys. They all call one Region.
+    Imports,
+    /// Each client changes the IAM policies of its own roles, as many as `objects`, and calls KMS as those roles.
+    Identities,
 }
 
 impl WorkloadKind {
@@ -73,11 +79,14 @@ impl WorkloadKind {
 
     /// Returns whether the clients of this kind share keys that a setup client creates, instead of creating their own.
     fn shares_keys(self) -> bool {
-        !matches!(self, Self::KeyStores | Self::Sessions | Self::Families)
+        !matches!(
+            self,
+            Self::KeyStores | Self::Sessions | Self::Families | Self::Identities
+        )
     }
 
     /// All kinds.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::KeyLifecycle,
         Self::AliasMoves,
         Self::Grants,
@@ -90,6 +99,8 @@ impl WorkloadKind {
         Self::KeyStores,
         Self::Sessions,
         Self::Families,
+        Self::Imports,
+        Self::Identities,
     ];
 
     /// Returns the kind's name in scenario files.
@@ -107,12 +118,14 @@ impl WorkloadKind {
             Self::KeyStores => "key-stores",
             Self::Sessions => "sessions",
             Self::Families => "families",
+            Self::Imports => "imports",
+            Self::Identities => "identities",
         }
     }
 }
 
 /// The KMS operations that the built-in clients call.
-pub const OPERATIONS: [Operation; 34] = [
+pub const OPERATIONS: [Operation; 37] = [
     Operation::CancelKeyDeletion,
     Operation::ConnectCustomKeyStore,
     Operation::CreateAlias,
@@ -122,6 +135,7 @@ pub const OPERATIONS: [Operation; 34] = [
     Operation::Decrypt,
     Operation::DeleteAlias,
     Operation::DeleteCustomKeyStore,
+    Operation::DeleteImportedKeyMaterial,
     Operation::DescribeCustomKeyStores,
     Operation::DescribeKey,
     Operation::DisableKey,
@@ -133,6 +147,8 @@ pub const OPERATIONS: [Operation; 34] = [
     Operation::GenerateDataKey,
     Operation::GetKeyPolicy,
     Operation::GetKeyRotationStatus,
+    Operation::GetParametersForImport,
+    Operation::ImportKeyMaterial,
     Operation::ListAliases,
     Operation::ListGrants,
     Operation::ListKeyRotations,
@@ -232,6 +248,8 @@ pub(crate) struct SharedState {
     name_counter: Cell<u64>,
     /// The most recent ciphertexts or grant IDs that clients have published for each other.
     artifacts: RefCell<Vec<Artifact>>,
+    /// The response of GetParametersForImport for each key.
+    import_parameters: RefCell<BTreeMap<String, serde_json::Value>>,
 }
 
 /// A ciphertext or grant ID that one client has published for the others.
@@ -284,13 +302,15 @@ impl Workload {
         format!("{}-{number}", self.kind.name())
     }
 
-    /// Returns one workload of each kind that shares keys and can run with this number of Regions.
+    /// Returns one workload of each kind that shares keys and can run with this number of Regions. It omits
+    /// `imports`, whose RSA key pairs would delay the other clients.
     pub fn one_of_each_kind(regions: usize) -> Vec<Self> {
         let fits =
             |kind: &WorkloadKind| kind.shares_keys() && (regions > 1 || !kind.is_multi_region());
         WorkloadKind::ALL
             .into_iter()
             .filter(fits)
+            .filter(|kind| *kind != WorkloadKind::Imports)
             .map(Self::new)
             .collect()
     }
@@ -356,6 +376,7 @@ impl Workload {
         // and a guest in each Region that they use.
         let group_count = match self.kind {
             _ if self.region.is_some() || self.kind.is_multi_region() => 1,
+            WorkloadKind::Imports => 1,
             WorkloadKind::Grants | WorkloadKind::PolicyRaces => {
                 (self.clients / 2).clamp(1, regions)
             }
@@ -404,8 +425,3 @@ impl Workload {
             .collect()
     }
 }
-
-/// The account that owns the keys.
-const OWNER: &str = crate::experiment::DEFAULT_ACCOUNT;
-/// A second account, which needs permission to use the keys.
-const GUEST: &str = "111122223333";

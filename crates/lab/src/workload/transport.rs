@@ -64,10 +64,11 @@ impl ClientHost {
         };
         let (nodes, proxy) = router.proxy.get_or_init(|| {
             let nodes = ProxyTargets::new(&self.world);
-            (
-                nodes.clone(),
-                Proxy::new(nodes, ProxyTimeouts::default(), None),
-            )
+            let mut proxy = Proxy::new(nodes.clone(), ProxyTimeouts::default(), None);
+            if self.cluster.has_quotas.get() {
+                proxy = proxy.with_single_node_routing();
+            }
+            (nodes, proxy)
         });
         let cluster = &self.cluster;
         // Update the router's targets if the cluster's nodes have changed.

@@ -15,11 +15,11 @@ use tokio::time::{sleep, sleep_until};
 use super::api::RecordingClient;
 use super::client::{Route, WorkloadClient};
 use super::kinds::{
-    alias_moves, counters, families, fresh_keys, grants, key_lifecycle, key_stores, lists,
-    policy_races, primary_moves, sessions,
+    alias_moves, counters, families, fresh_keys, grants, identities, imports, key_lifecycle,
+    key_stores, lists, policy_races, primary_moves, sessions,
 };
 use super::{
-    ClientHost, ClientProgress, GUEST, Phase, Readers, SharedState, Workload, WorkloadContext,
+    ClientHost, ClientProgress, Phase, Readers, SharedState, Workload, WorkloadContext,
     WorkloadKind,
 };
 use crate::formatting::millis;
@@ -72,6 +72,9 @@ impl Worker {
                 self.wait_for_final_reads(&mut client).await;
                 self.final_reads(&mut client).await;
             }
+            WorkloadKind::Identities if self.reader_config().is_none() => {
+                identities::run(&self, client).await
+            }
             WorkloadKind::Sessions => sessions::run(&self, client).await,
             WorkloadKind::Families => {
                 let rival = self.create_client(&format!("{role}, racing")).await;
@@ -109,7 +112,9 @@ impl Worker {
             context.recorder.exclude_from_metrics(number);
         }
         let mut api = RecordingClient::new(self.host.clone(), context.recorder.clone(), number);
-        api.caller.account = self.is_guest().then(|| GUEST.to_owned());
+        api.caller.account = self
+            .is_guest()
+            .then(|| crate::names::guest_account().to_owned());
         let mut client = WorkloadClient {
             rng: SeededRng::new(context.seed, &name),
             api,
@@ -223,8 +228,11 @@ impl Worker {
         };
         for _ in (0..key_count).take_while(|_| self.context.phase.get() == Phase::Load) {
             let description = self.shared.unique_name(&self.name);
-            let input =
+            let mut input =
                 json!({ "Description": description, "MultiRegion": kind.is_multi_region() });
+            if kind == WorkloadKind::Imports {
+                input["Origin"] = json!("EXTERNAL");
+            }
             let created = client
                 .call_until_definite(client.home, Operation::CreateKey, input)
                 .await;
@@ -236,6 +244,9 @@ impl Worker {
             };
             if kind.is_multi_region() {
                 primary_moves::replicate_everywhere(client, key, &self.context.phase).await;
+            }
+            if kind == WorkloadKind::Imports {
+                imports::fetch_parameters(client, &self.shared, key).await;
             }
             self.shared.keys.borrow_mut().push(key.to_owned());
         }
@@ -270,8 +281,12 @@ impl Worker {
             WorkloadKind::PatientKeys => {
                 fresh_keys::step(client, shared, name, fresh_keys::PATIENT_TRIES).await
             }
+            WorkloadKind::Imports => imports::step(client, shared, &*self.host.world.entropy).await,
             // These have their own loops.
-            WorkloadKind::KeyStores | WorkloadKind::Sessions | WorkloadKind::Families => {}
+            WorkloadKind::KeyStores
+            | WorkloadKind::Sessions
+            | WorkloadKind::Families
+            | WorkloadKind::Identities => {}
         }
     }
 
@@ -298,7 +313,9 @@ impl Worker {
             | WorkloadKind::PatientKeys
             | WorkloadKind::KeyStores
             | WorkloadKind::Sessions
-            | WorkloadKind::Families => {
+            | WorkloadKind::Families
+            | WorkloadKind::Imports
+            | WorkloadKind::Identities => {
                 drop(client.call(Operation::DescribeKey, id).await);
             }
         }
@@ -313,6 +330,7 @@ impl Worker {
                 WorkloadKind::KeyLifecycle | WorkloadKind::Counters => {
                     key_lifecycle::final_reads(client, input).await
                 }
+                WorkloadKind::Imports => imports::final_reads(client, &shared.key(key)).await,
                 WorkloadKind::PrimaryMoves => drop(primary_moves::final_reads(client, input).await),
                 WorkloadKind::Grants => drop(
                     client
@@ -330,7 +348,8 @@ impl Worker {
                 | WorkloadKind::PatientKeys
                 | WorkloadKind::KeyStores
                 | WorkloadKind::Sessions
-                | WorkloadKind::Families => {}
+                | WorkloadKind::Families
+                | WorkloadKind::Identities => {}
             }
         }
         match self.workload.kind {

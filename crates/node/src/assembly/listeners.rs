@@ -57,9 +57,7 @@ pub(super) fn peers_world(world: &World, record: &NodeRecord) -> World {
 }
 
 /// Fails if the node's listen address does not belong to this host.
-pub(super) fn check_address(node: &NodeName, record: &NodeRecord) -> Result<(), NodeError> {
-    // Only the IP address matters here, so the port is a placeholder.
-    let ip = record.listen_address(0).ip();
+pub(super) fn check_address(node: &NodeName, ip: IpAddr) -> Result<(), NodeError> {
     if ports::is_local_ip(ip) {
         Ok(())
     } else {

@@ -19,7 +19,7 @@ use keyrum_state::Enforcement;
 use keyrum_types::Region;
 
 use super::blueprint::Blueprint;
-use super::listeners::{check_address, peers_world};
+use super::listeners::peers_world;
 use super::startup_checks::StartFiles;
 use super::{
     NodeError, StartupFiles, Storage, admin_limits, api_options, endpoint_settings, store_config,
@@ -45,7 +45,6 @@ pub(super) fn read(
         });
     }
     let files = StartupFiles::read(world, data_dir, topology, name, unlock)?;
-    check_address(name, record)?;
     let service = node.service_settings(
         &storage,
         files.attestation_roots,

@@ -69,7 +69,7 @@ impl StartupFiles {
             region_key,
             pinned,
             links,
-            attestation_roots: attestation_roots(topology)?,
+            attestation_roots: attestation_roots(topology.attestation_root.as_deref())?,
             key_stores: topology
                 .key_stores
                 .load_backends()

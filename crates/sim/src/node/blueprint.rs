@@ -11,25 +11,24 @@ use keyrum_audit::AuditTarget;
 use keyrum_consensus::{GroupConfig, ReadMode};
 use keyrum_crypto::RegionKey;
 use keyrum_endpoint::EndpointSettings;
-use keyrum_node::assembly::{Blueprint, NodeError, StartRecord, Storage};
+use keyrum_node::assembly::{Blueprint, NodeError, StartRecord, Storage, attestation_roots};
 use keyrum_peers::{Links, NodeName};
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::{Options, ProxyToken};
-use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Settings};
-use keyrum_store::StoreConfig;
+use keyrum_service::{
+    DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RequestQuotas, Settings,
+};
+use keyrum_state::Enforcement;
 use keyrum_types::NodeId;
 
+use super::disk_scheduler::ProcessDiskScheduler;
 use super::{Machine, secret_entropy};
 use crate::clock_and_entropy::SeededEntropy;
 use crate::cluster::{CLUSTER, NodeLocation, Roster, account};
 use crate::key_stores::MockKeyStores;
 use crate::network::SimNetwork;
 use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
-
-/// The size of a node's cache of log entries. It is small, so that a follower's catch-up reads the leader's disk even
-/// in a short run.
-const LOG_CACHE_BYTES: usize = 16 << 10;
 
 /// The number of a node's last start. It survives crashes, as the synced file of a real node does.
 #[derive(Default)]
@@ -63,14 +62,9 @@ impl Machine {
         let world = self.world(boot);
         let config = self.group_config();
         let links = self.links(&world)?;
-        let scenario = self.cluster.scenario.as_deref();
-        let topology = scenario
-            .map(|scenario| scenario.topology.clone())
-            .unwrap_or_default();
         let remote_regions = self.remote_region_config();
-        let key_stores = self.cluster.key_stores.as_ref();
-        let latency = self.disk_latency;
-        let disk = self.disk.borrow().observing_reads(|| latency.delay_read());
+        let scheduler = ProcessDiskScheduler::new(self.disk_latency);
+        let disk = self.disk.borrow().scheduled_by(scheduler);
         let listen_on = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         Ok(Blueprint {
             name: NodeName {
@@ -81,10 +75,7 @@ impl Machine {
             storage: Storage::simulated(disk.shared(), host.into(), world.blocking),
             peers_world: world.clone(),
             world,
-            store: StoreConfig {
-                recent_bytes_max: LOG_CACHE_BYTES,
-                ..StoreConfig::default()
-            },
+            store: self.cluster.tuning.store_config(),
             restored_state: None,
             founder_marker: None,
             start_record: self.last_start.borrow().clone(),
@@ -93,20 +84,13 @@ impl Machine {
             key_file: "domain-key".into(),
             group: config,
             links,
-            propagation_delay: topology.propagation_delay,
+            propagation_delay: self
+                .cluster
+                .deployment
+                .propagation_delay
+                .unwrap_or_default(),
             remote_regions,
-            service: Settings {
-                test_clock: true,
-                faults: self
-                    .cluster
-                    .service_faults
-                    .get(self.location.region)
-                    .cloned(),
-                hold_transient: topology.hold_transient,
-                domain_keys: Some(self.domain_keys.clone()),
-                key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
-                ..Settings::default()
-            },
+            service: self.service_settings()?,
             audit: Some(AuditTarget::Memory(self.audit.borrow().clone())),
             endpoint: Self::endpoint_settings(),
             console: None,
@@ -121,6 +105,39 @@ impl Machine {
             admin_token: CLUSTER.to_owned(),
             host_routes: None,
             ports: Vec::new(),
+        })
+    }
+
+    fn service_settings(&self) -> Result<Settings, String> {
+        let (deployment, key_stores) = (&self.cluster.deployment, self.cluster.key_stores.as_ref());
+        let roots = attestation_roots(deployment.attestation_root.as_deref())
+            .map_err(|error| error.to_string())?;
+        let quotas = |factor| {
+            Arc::new(RequestQuotas::new(
+                &cluster::region(self.location.region),
+                factor,
+            ))
+        };
+        Ok(Settings {
+            test_clock: true,
+            faults: self
+                .cluster
+                .service_faults
+                .get(self.location.region)
+                .cloned(),
+            domain_keys: Some(self.domain_keys.clone()),
+            key_stores: Arc::new(key_stores.map(MockKeyStores::backends).unwrap_or_default()),
+            identity_home: Some(cluster::region(0)),
+            enforcement: if deployment.enforce_iam {
+                Enforcement::AllAccounts
+            } else {
+                Enforcement::DeclaredAccounts
+            },
+            hold_transient: deployment.hold_transient.unwrap_or_default(),
+            propagation_affects_writes: deployment.propagation_affects_writes,
+            attestation_roots: Arc::new(roots),
+            request_quotas: deployment.request_quotas.map(quotas),
+            ..Settings::default()
         })
     }
 
@@ -147,7 +164,9 @@ impl Machine {
             Arc::new(SeededEntropy::new(seed, &format!("{host} boot {boot}"))),
             Arc::new(network),
             Blocking::Slowed(self.disk_latency),
-            self.cluster.switched_off.switches(self.location),
+            self.cluster
+                .switched_off
+                .switches(self.location, self.cluster.tuning.limits),
         )
     }
 
@@ -165,7 +184,7 @@ impl Machine {
             },
             remote_regions: remote_addresses(roster, own_region),
             bootstrap: self.may_bootstrap.get(),
-            snapshot_every: self.cluster.snapshot_every,
+            snapshot_every: self.cluster.tuning.snapshot_every,
             timing: self.cluster.timing,
         }
     }

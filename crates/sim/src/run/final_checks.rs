@@ -51,8 +51,10 @@ impl Run {
                     never_twice::check(
                         calls
                             .iter()
-                            .filter(|call| call.region == cluster::REGIONS[region]),
-                        merged.values(),
+                            .filter(|call| call.region == state.region().as_str()),
+                        merged
+                            .range(self.seeded.first_own_index(region)..)
+                            .map(|(_, entry)| entry),
                     )
                 });
                 self.add_findings(region, findings.unwrap_or_default());
@@ -224,8 +226,8 @@ impl Run {
             .filter(|number| !self.recording.has_fault(*number) && !self.is_unfired(*number))
             .map(describe_missed)
             .collect();
-        let no_random_fault_took_effect =
-            scenario.random.is_some() && random_faults.iter().all(had_no_effect);
+        let no_random_fault_took_effect = (scenario.random.is_some() || !random_faults.is_empty())
+            && random_faults.iter().all(had_no_effect);
         let has_random_triggers = scenario
             .random
             .as_ref()

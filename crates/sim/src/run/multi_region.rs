@@ -47,6 +47,8 @@ pub(crate) struct RegionMonitor {
     /// The latest state that any node has applied, with its log index. It is committed, whatever happens to that node
     /// later.
     latest: Option<(LogIndex, Arc<State>)>,
+    /// The state in the last cut that was checked, if the Region has advanced since.
+    last_checked: Option<Arc<State>>,
     /// The finding that the Region's clock went backward, if it did.
     pub(crate) clock_regression: Option<Finding>,
 }
@@ -60,6 +62,7 @@ impl RegionMonitor {
             log_size: LogSizeCheck::new(snapshot_every),
             leader: None,
             latest: None,
+            last_checked: None,
             clock_regression: None,
         }
     }
@@ -80,7 +83,9 @@ impl RegionMonitor {
                 self.clock_regression =
                     Some(Finding::new(CLOCK, message).in_region(state.region()));
             }
-            self.latest = Some((index, state));
+            if let Some((_, before)) = self.latest.replace((index, state)) {
+                self.last_checked.get_or_insert(before);
+            }
         }
         is_newer
     }
@@ -126,13 +131,32 @@ impl Run {
 
     /// Returns the members of every family in the current cut.
     pub(crate) fn family_members(&self) -> Members<'_> {
-        families::members(self.consistent_cut(), account())
+        let accounts = self
+            .seeded
+            .other_accounts
+            .iter()
+            .copied()
+            .chain([account()]);
+        accounts
+            .flat_map(|account| families::members(self.consistent_cut(), account))
+            .collect()
     }
 
     /// Checks the cut and fires the triggers of multi-Region events. Call this after a Region's state has advanced.
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
+        let earlier = Vec::from_iter(
+            self.monitors
+                .iter_mut()
+                .filter_map(|monitor| monitor.last_checked.take()),
+        );
+        let members = self.family_members();
         let checked = channels::check_cut(&self.consistent_cut())
-            .and_then(|()| families::check_cut(&self.family_members()));
+            .and_then(|()| {
+                earlier
+                    .iter()
+                    .try_for_each(|before| families::check_order(before, &members))
+            })
+            .and_then(|()| families::check_cut(&members));
         self.metrics.cuts += 1;
         self.record_family_members();
         let script_awaits_event = self

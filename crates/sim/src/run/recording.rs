@@ -208,6 +208,7 @@ impl Run {
             .node_observer
             .take()
             .map(|observer| observer.finish(messages));
+        experiment.seeded_keys = self.cluster_map.seeded_keys.borrow().clone();
         experiment.without = self.switched_off.skip_counts();
         experiment.regions = (0..self.monitors.len())
             .map(|region| RegionMembers {

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_checkers::LEFT_BEHIND;
+use keyrum_control::provision::Provision;
 use keyrum_endpoint::ProxyTarget;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::mechanisms;
@@ -35,6 +36,7 @@ use keyrum_lab::workload::recorder::Recorder;
 use keyrum_lab::workload::{
     ClientHost, ClientProgress, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind,
 };
+use keyrum_node::deployment::Deployment;
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::http::ProxyToken;
@@ -50,7 +52,7 @@ use super::recording::Recording;
 use super::script::ActiveScript;
 use super::{FaultAction, Run, STEP_MS, membership};
 use crate::clock_and_entropy::{SeededEntropy, SimClock, SimTime};
-use crate::cluster::{REGIONS, Roster};
+use crate::cluster::Roster;
 use crate::fault_effects::EffectCounts;
 use crate::harness::Inspection;
 use crate::hosts::Hosts;
@@ -63,6 +65,7 @@ use crate::operator::{self, Operator};
 use crate::plant::PlantedBug;
 use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
+use crate::tuning::Tuning;
 use crate::{CLIENT_HOSTS, client_host, cluster};
 
 /// The largest factor by which the pauses of multi-Region clients are lengthened. It is low because moving a primary
@@ -79,6 +82,8 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) regions: usize,
     pub(crate) nodes: NodeId,
     pub(crate) scenario: Option<&'r Scenario>,
+    pub(crate) deployment: &'r Deployment,
+    pub(crate) provision: Option<&'r Arc<dyn Provision>>,
     pub(crate) minutes: f64,
     pub(crate) time: &'r SimTime,
     pub(crate) trace: &'r Trace,
@@ -91,6 +96,7 @@ pub(crate) struct RunSetup<'r> {
     pub(crate) workloads: &'r [Workload],
     /// Whether network messages are recorded for the report's animation.
     pub(crate) records_messages: bool,
+    pub(crate) measures: bool,
     pub(crate) inspections: &'r BTreeMap<String, Inspection>,
 }
 
@@ -104,7 +110,7 @@ impl Run {
         let (plan, faults_until_ms) = setup.plan_faults();
         cluster.certificates = setup.configure_tls(&cluster, &plan);
         let (mut hosts, machines) = setup.start_machines(&cluster, &plan);
-        let clients = setup.start_clients(&cluster, &machines, &mut hosts, &mut rng);
+        let clients = setup.start_clients(&cluster, &machines, &mut hosts);
         let schedule = setup
             .selected_faults(&plan)
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
@@ -149,8 +155,10 @@ impl Run {
             down: BTreeMap::new(),
             failing_disks: BTreeMap::new(),
             monitors: (0..regions)
-                .map(|_| RegionMonitor::new(election_allowance_ms, cluster.snapshot_every))
+                .map(|_| RegionMonitor::new(election_allowance_ms, cluster.tuning.snapshot_every))
                 .collect(),
+            health: Some(Default::default()),
+            seeded: Default::default(),
             interrupted: Vec::new(),
             metrics: RunMetrics::default(),
             findings: Vec::new(),
@@ -182,9 +190,6 @@ impl RunSetup<'_> {
         let key_stores = self
             .has_key_stores()
             .then(|| MockKeyStores::new(&self.world(&network, "outside")));
-        let random_snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
-        let configured_snapshot_every =
-            scenario.and_then(|scenario| scenario.topology.snapshot_every());
         let script_begins = scenario.and_then(Scenario::script).map(|_| SCRIPT_BEGINS);
         ClusterContext {
             seed,
@@ -194,8 +199,9 @@ impl RunSetup<'_> {
             timing: scenario
                 .map(|scenario| scenario.topology.timing())
                 .unwrap_or_default(),
-            snapshot_every: configured_snapshot_every.unwrap_or(random_snapshot_every),
+            tuning: Tuning::choose(rng, scenario, self.workloads, self.measures),
             scenario: scenario.cloned().map(Rc::new),
+            deployment: Rc::new(self.deployment.clone()),
             time: self.time.clone(),
             network,
             trace: self.trace.clone(),
@@ -238,8 +244,11 @@ impl RunSetup<'_> {
     }
 
     fn region_names(&self) -> Vec<String> {
-        let names = REGIONS[..self.regions].iter();
-        names.map(|name| (*name).to_owned()).collect()
+        self.deployment
+            .regions
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn is_selected(&self, fault_number: usize) -> bool {
@@ -334,7 +343,10 @@ impl RunSetup<'_> {
         let (seed, script) = (self.seed, self.scenario.and_then(Scenario::script));
         self.trace.line(
             "run",
-            format_args!("seed {seed}, snapshots every {}", cluster.snapshot_every),
+            format_args!(
+                "seed {seed}, snapshots every {}",
+                cluster.tuning.snapshot_every
+            ),
         );
         // Each machine needs its own monotonic clock only if a fault changes the rate of one.
         let mut kinds = plan
@@ -361,11 +373,8 @@ impl RunSetup<'_> {
         cluster: &ClusterContext,
         machines: &[Rc<Machine>],
         hosts: &mut Hosts,
-        rng: &mut SeededRng,
     ) -> Clients {
-        // The seed varies the load, because some bugs show only under light traffic and others only under heavy
-        // traffic.
-        let pause_factor = rng.pick(&[1, 1, 3, 8]);
+        let pause_factor = cluster.tuning.pause_factor;
         self.trace.line(
             "run",
             format_args!("clients pause {pause_factor} times as long as usual"),
@@ -382,6 +391,9 @@ impl RunSetup<'_> {
                 })
             },
         ));
+        cluster_map
+            .has_quotas
+            .set(self.deployment.request_quotas.is_some());
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         let shared_machines = Rc::new(RefCell::new(machines.to_vec()));
         let workload_context = WorkloadContext {

@@ -13,7 +13,7 @@ use keyrum_types::NodeId;
 
 use super::Run;
 use crate::cluster;
-use crate::cluster::{NodeLocation, REGIONS};
+use crate::cluster::NodeLocation;
 
 /// An event and where it happened.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +28,7 @@ impl Occurrence {
     /// Returns whether this occurrence triggers `fault`. An event in the Region `fault.to` does not, because the fault
     /// would partition that Region from itself.
     fn triggers(&self, fault: &FaultPlan) -> bool {
-        let is_here = |name: &String| name == REGIONS[self.region];
+        let is_here = |name: &String| name == cluster::region(self.region).as_str();
         fault.when == Some(self.event)
             && fault.region.as_ref().is_none_or(is_here)
             && !fault.to.as_ref().is_some_and(is_here)
@@ -62,8 +62,9 @@ impl Run {
         self.armed.push(number);
     }
 
-    /// Traces the Raft events of the last step, and begins the faults that wait for them.
-    pub(crate) fn poll_raft_events(&mut self) {
+    /// Traces the Raft events of the last step, checks the leases at each election, and begins the faults that wait for
+    /// the events.
+    pub(crate) fn poll_raft_events(&mut self) -> Result<(), Finding> {
         let mut occurred = Vec::new();
         for machine in self.machines.iter().filter(|machine| machine.has_run.get()) {
             let NodeLocation { region, node } = machine.location;
@@ -84,9 +85,20 @@ impl Run {
                 occurred.push(occurrence);
             }
         }
+        let checked = occurred
+            .iter()
+            .try_for_each(|occurrence| match *occurrence {
+                Occurrence {
+                    event: Event::VoteWon,
+                    region,
+                    node: Some(node),
+                } => self.check_leases(NodeLocation { region, node }),
+                _ => Ok(()),
+            });
         if !occurred.is_empty() {
             self.fire(&occurred);
         }
+        checked
     }
 
     /// Injects the armed faults that these events trigger, and resumes the script lines that wait for them. An armed
@@ -123,7 +135,7 @@ impl Run {
             };
             // Aim the fault at the event's Region and, unless the fault names a node, at the event's node.
             let mut fault = planned.clone();
-            fault.region = Some(REGIONS[cause.region].to_owned());
+            fault.region = Some(cluster::region(cause.region).to_string());
             if fault.has_node() {
                 fault.node = fault.node.or(cause.node.map(NodeChoice::Number));
             }

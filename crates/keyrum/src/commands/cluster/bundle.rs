@@ -47,6 +47,10 @@ pub(crate) async fn create(args: &CreateBundle) -> Result<(), Failure> {
         None => DataDir::read(&data)?.root().join(TOPOLOGY),
     };
     let (topology, topology_text) = Topology::load_with_text(&config)?;
+    if !topology.seed_files.is_empty() {
+        return Err("a cluster on several hosts cannot load `seed_files`; remove the setting. To get the keys onto several \
+            hosts, load them with `keyrum cluster up`, and use `keyrum cluster backup` and `restore`".into());
+    }
     let data_dir = DataDir::claim_multi_host(&data, &topology, &topology_text, &*world.entropy)?;
     let already_bundled = possibly_started_elsewhere(&data_dir, &args.nodes).await?;
     let expires_at_ms = world.clock.now().0 + to_millis(args.valid_for);

@@ -128,7 +128,7 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
     add("--scenario", file.map(|file| file.display().to_string()));
     add(
         "--region-count",
-        args.regions.map(|count| count.to_string()),
+        args.region_count.map(|count| count.to_string()),
     );
     add("--nodes", args.nodes.map(|count| count.to_string()));
     add("--minutes", args.minutes.map(|minutes| minutes.to_string()));
@@ -149,13 +149,19 @@ fn sim_flags(args: &LabSim) -> Vec<String> {
         "--space-time",
         args.space_time.map(|mechanism| mechanism.to_string()),
     );
+    flags.extend(
+        args.deployment
+            .flags()
+            .iter()
+            .map(|flag| flag.to_string_lossy().into_owned()),
+    );
     flags.extend(args.outputs.measure.then(|| "--measure".to_owned()));
     flags
 }
 
 /// Returns the simulations of a series of seeds, each with its seed.
 pub(super) fn each_seed(args: &LabSim) -> impl Iterator<Item = (u64, LabSim)> {
-    (0..args.seeds.map_or(1, |count| count.get())).map(|nth| {
+    (0..args.seed_count()).map(|nth| {
         let seed = first_seed(args).wrapping_add(nth);
         let seed_args = LabSim {
             seed: Some(seed),

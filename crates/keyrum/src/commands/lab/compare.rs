@@ -13,6 +13,7 @@ use keyrum_lab::mechanisms::profile;
 use keyrum_lab::outputs::{check_writable, write_output};
 use keyrum_lab::report;
 use keyrum_lab::scenario::{Override, Scenario};
+use keyrum_node::deployment::Deployment;
 use keyrum_node::output;
 use keyrum_types::Mechanism;
 use serde_json::{Value, json};
@@ -31,12 +32,17 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
         output::report(built_in, &json!({ "scenario": built_in }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    check_writable(&[("--output", &args.report)], args.scenario.as_deref())?;
+    check_writable(&[("--output", &args.report)])?;
     let directory = tempfile::tempdir()?;
     let built_in_file = directory.path().join(format!("{mechanism}.toml"));
+    let (built_in, deployment) = match args.scenario {
+        Some(_) => (String::new(), args.deployment.clone()),
+        None => super::deployment::adapt_built_in(built_in, &args.deployment)?,
+    };
     std::fs::write(&built_in_file, built_in)?;
     let (runs, scenario) = Runs::new(
         args,
+        deployment,
         mechanism,
         args.scenario.as_deref().unwrap_or(&built_in_file),
     )?;
@@ -55,7 +61,9 @@ pub(crate) async fn run(args: &LabCompare) -> Result<ExitCode, Failure> {
     let comparison = Comparison {
         mechanism,
         title: scenario.title,
-        is_built_in: args.scenario.is_none() && args.overrides.is_empty(),
+        is_built_in: args.scenario.is_none()
+            && args.overrides.is_empty()
+            && args.deployment == Deployment::default(),
         seed,
         replay: replay_command(args, mechanism, seed),
         with,
@@ -102,14 +110,18 @@ impl Runs {
     /// Validates the scenario. Any other mechanisms that it switches off stay off in both runs.
     fn new(
         args: &LabCompare,
+        deployment: Deployment,
         mechanism: Mechanism,
         file: &Path,
     ) -> Result<(Self, Scenario), Failure> {
         let mut with = LabSim {
             scenario: Some(file.to_owned()),
             overrides: args.overrides.clone(),
+            deployment,
             ..LabSim::default()
         };
+        // The costs are measured, so both runs need the settings of real nodes.
+        with.outputs.measure = true;
         let prepared = sim::prepare(&with).map_err(|error| match args.scenario {
             Some(_) => error,
             // The file is temporary.
@@ -225,6 +237,9 @@ fn replay_command(args: &LabCompare, mechanism: Mechanism, seed: u64) -> String 
     let mut command = format!("keyrum lab compare --without {mechanism} --seed {seed}");
     if let Some(file) = &args.scenario {
         command += &format!(" --scenario {}", shell_quote(&file.to_string_lossy()));
+    }
+    for flag in args.deployment.flags() {
+        command += &format!(" {}", shell_quote(&flag.to_string_lossy()));
     }
     for setting in &args.overrides {
         command += &format!(" --set {}", shell_quote(&setting.to_string()));

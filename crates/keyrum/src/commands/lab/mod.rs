@@ -3,6 +3,7 @@
 
 mod batch;
 pub(crate) mod compare;
+pub(crate) mod deployment;
 pub(crate) mod report;
 mod series;
 mod shrink;
@@ -18,10 +19,17 @@ use crate::cli::{LabExplore, LabSim};
 use crate::serve::node::wait_for_stdin_close;
 pub(crate) use sim::run_simulation;
 
-/// Runs `keyrum lab sim` with `--seeds` or `--shorten`. Both start a child process for each simulation.
+/// Runs `keyrum lab sim` as a series, a search or with `--shorten`. These start a child process for each simulation.
 pub(crate) async fn run_simulations(args: &LabSim) -> Result<ExitCode, Failure> {
     // Validate the arguments here, so that an error is reported once instead of by every child process.
     sim::prepare(args)?;
+    let needs_one_run = args.shorten
+        || args.faults.is_some()
+        || args.trace.is_some()
+        || args.outputs.writes_files();
+    if args.is_search() && needs_one_run {
+        return Err("--trace, --history, --output, --faults and --shorten apply to one run; choose it with --seed".into());
+    }
     if args.shorten {
         shrink::shrink(args).await
     } else {

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use keyrum_lab::outputs::{self, Outputs};
-use keyrum_lab::scenario::{ExecutionMode, Scenario};
+use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
+use keyrum_lab::swarm::Swarm;
 use keyrum_node::output::{self, IgnoreBrokenPipe};
 use keyrum_sim::{DEFAULT_NODES, REGIONS_MAX, SimOptions, Verdict};
 
@@ -17,10 +18,14 @@ use crate::cli::LabSim;
 pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     check_simulator_available()?;
     let mut options = SimOptions::new(first_seed(args));
-    options.regions = args.regions.unwrap_or(REGIONS_MAX);
+    options.regions = args.region_count.unwrap_or(REGIONS_MAX);
     options.nodes = args.nodes.unwrap_or(DEFAULT_NODES);
+    if args.is_swarm() {
+        options = SimOptions::swarm(options.seed);
+    }
     if let Some(file) = &args.scenario {
-        let scenario = Scenario::load_with(file, ExecutionMode::Simulation, &args.overrides)?;
+        let overrides = Override::with_deployment(&args.deployment, &args.overrides);
+        let scenario = Scenario::load_with(file, ExecutionMode::Simulation, &overrides)?;
         if let Some(name) = scenario
             .script()
             .and_then(|script| script.inspections().first())
@@ -34,6 +39,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
         options.minutes = scenario.minutes();
         options.scenario = Some((file.display().to_string(), scenario));
     }
+    super::deployment::add_to(&mut options, args)?;
     options.minutes = args.minutes.unwrap_or(options.minutes);
     options.faults = args.faults.clone();
     if args.disaster.is_some() && options.regions < 2 {
@@ -48,7 +54,10 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
 
 /// Runs one simulation in this process, prints its verdict, and returns the verdict's exit code.
 pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
-    Outputs::from(&args.outputs).check(args.scenario.as_deref())?;
+    if args.print_scenario {
+        return print_scenario(args);
+    }
+    Outputs::from(&args.outputs).check()?;
     let mut options = prepare(args)?;
     options.trace = match args.trace.as_deref() {
         None => None,
@@ -73,6 +82,16 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
         _ => output::report_line(&verdict.to_string(), &to_json(&verdict))?,
     }
     Ok(ExitCode::from(verdict.exit_code()))
+}
+
+/// Prints the scenario that a seed draws.
+fn print_scenario(args: &LabSim) -> Result<ExitCode, Failure> {
+    if !args.is_swarm() {
+        return Err("a seed draws a scenario only if no flag describes the run; use --print-scenario with --seed alone".into());
+    }
+    let text = Swarm::draw(first_seed(args)).text;
+    output::report_line(&text, &serde_json::json!({ "scenario": text }).to_string())?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Fails if this build cannot simulate. The simulator needs `--cfg tokio_unstable`, which this workspace sets but

@@ -8,7 +8,7 @@ use keyrum_control::signals::INTERRUPTED;
 use keyrum_lab::formatting::{list, shell_quote};
 use keyrum_lab::outputs::{check_writable, write_output};
 use keyrum_lab::report;
-use keyrum_lab::scenario::{ExecutionMode, Scenario};
+use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
 use keyrum_lab::sweep::{Axis, Cell, Sweep};
 use keyrum_node::output;
 use keyrum_sim::Verdict;
@@ -20,12 +20,16 @@ use crate::cli::{LabOutputs, LabSim, LabSweep};
 
 /// Runs a sweep, and returns the exit code of its worst run. An interrupted sweep still reports the runs that finished.
 pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
+    let args = &LabSweep {
+        overrides: Override::with_deployment(&args.deployment, &args.overrides),
+        ..args.clone()
+    };
     let files = [
         ("--output", &args.report),
         ("--csv", &args.csv),
         ("--plot", &args.plot),
     ];
-    check_writable(&files, Some(&args.file))?;
+    check_writable(&files)?;
     let mut sweep = Sweep::new(&axes(args)?, &args.overrides)?;
     sweep.replay = replay_command(args);
     let mut args_by_cell = Vec::new();

@@ -4,8 +4,9 @@ use keyrum_types::Operation;
 use serde_json::json;
 
 use crate::experiment::Outcome;
+use crate::names::{guest_account, iam_arn};
+use crate::workload::SharedState;
 use crate::workload::client::WorkloadClient;
-use crate::workload::{GUEST, SharedState};
 
 /// The maximum number of live grants. With many grants, a successful call proves little, because another grant may
 /// allow it too.
@@ -28,7 +29,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
         0..40 if grant_count < GRANTS_MAX => {
             let input = json!({
                 "KeyId": arn, "Operations": ["Encrypt"],
-                "GranteePrincipal": format!("arn:aws:iam::{GUEST}:root"),
+                "GranteePrincipal": iam_arn(guest_account(), "root"),
                 "Name": shared.unique_name("grant"),
             });
             if let Outcome::Done(response) =

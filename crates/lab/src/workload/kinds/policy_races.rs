@@ -4,18 +4,19 @@
 use keyrum_types::Operation;
 use serde_json::json;
 
+use crate::names::{account, guest_account, iam_arn};
+use crate::workload::SharedState;
 use crate::workload::client::WorkloadClient;
-use crate::workload::{GUEST, OWNER, SharedState};
 
 /// Returns a policy that allows the owner everything, and allows the guest to encrypt if `allows_guest` is set.
 fn policy(allows_guest: bool) -> String {
-    let root = |account: &str| json!({ "AWS": format!("arn:aws:iam::{account}:root") });
+    let root = |account: &str| json!({ "AWS": iam_arn(account, "root") });
     let mut statements = vec![json!({
-        "Effect": "Allow", "Principal": root(OWNER), "Action": "kms:*", "Resource": "*",
+        "Effect": "Allow", "Principal": root(&account().to_string()), "Action": "kms:*", "Resource": "*",
     })];
     if allows_guest {
         statements.push(json!({
-            "Effect": "Allow", "Principal": root(GUEST), "Action": "kms:Encrypt", "Resource": "*",
+            "Effect": "Allow", "Principal": root(guest_account()), "Action": "kms:Encrypt", "Resource": "*",
         }));
     }
     json!({ "Version": "2012-10-17", "Statement": statements }).to_string()

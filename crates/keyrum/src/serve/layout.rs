@@ -1,13 +1,17 @@
-//! Decides the Regions, nodes, account and seed keys of `keyrum dev` from its flags, variables and data directory.
+//! Decides the Regions, nodes, account and seed keys of a cluster without a topology file, from its flags, variables and
+//! data directory.
 //!
-//! *Seed keys* are the keys that a seed file describes. For compatibility with the emulator local-kms, Keyrum can also
+//! *Seed keys* are the keys that a seed file describes. For compatibility with the emulator local-kms, `keyrum dev` can also
 //! read that emulator's environment variables, and serve one account and Region on a separate *local-kms port*.
 
+use std::path::PathBuf;
+
+use keyrum_emulator::contents::{InitialContents, SeedOptions};
 use keyrum_emulator::first_use::FirstUsePolicy;
 use keyrum_emulator::local_kms_env;
-use keyrum_emulator::seed::{SeedDefaults, SeedFile, SeedFileError};
 use keyrum_endpoint::RequestScope;
 use keyrum_node::data::{DataDir, RegionRecord};
+use keyrum_node::deployment::{Deployment, SeedSource, default_account};
 use keyrum_node::output;
 use keyrum_types::{AccountId, NodeId, Region};
 
@@ -18,73 +22,103 @@ const DEFAULT_REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
 
 const DEFAULT_NODES: u64 = 3;
 
-const DEFAULT_ACCOUNT: &str = "000000000000";
-
 /// The Regions, nodes and seed keys that the cluster starts with.
 pub(super) struct Layout {
     pub(super) regions: Vec<(Region, Vec<NodeId>)>,
     /// The rules for starting other Regions on first use.
     pub(super) policy: FirstUsePolicy,
     pub(super) account: AccountId,
-    pub(super) seeds: Option<SeedFile>,
+    pub(super) contents: InitialContents,
     /// The local-kms port, and the account and Region that it serves.
     pub(super) local_kms: Option<(u16, RequestScope)>,
     /// Whether the data directory holds a cluster that has run before.
     pub(super) has_data: bool,
 }
 
+/// The flags that `keyrum dev` and `keyrum cluster up` have in common.
+pub(super) struct LayoutFlags<'a> {
+    pub(super) deployment: &'a Deployment,
+    pub(super) seed_options: SeedOptions,
+    pub(super) nodes: Option<u64>,
+    /// The data directory, unless it is temporary.
+    pub(super) data: Option<PathBuf>,
+}
+
 impl Layout {
     /// Combines the flags, the variables of local-kms, the existing data directory and the seed file. Prints any
     /// warnings.
-    pub(super) fn resolve(args: &cli::Dev) -> Result<Self, Failure> {
+    pub(super) fn for_dev(args: &cli::Dev) -> Result<Self, Failure> {
         // Ignore a local-kms port that is already one of the endpoint's ports.
         let local_kms_port = args.local_kms_port.filter(|local_kms_port| {
             *local_kms_port == 0 || !args.ports().contains(local_kms_port)
         });
-        let settings = read_settings(args, local_kms_port.is_some());
-        let data_dir = if args.is_ephemeral() {
-            None
-        } else {
-            DataDir::read(&args.data()).ok()
+        let settings = local_kms_env::Settings {
+            default_region: args.default_region.clone(),
+            ..flag_settings(&args.deployment)
         };
+        let settings =
+            settings.with_variables(local_kms_port.is_some(), &|name| std::env::var(name).ok());
+        for warning in &settings.warnings {
+            output::print_stderr(&format!("keyrum: warning: {warning}"));
+        }
+        let flags = LayoutFlags {
+            deployment: &args.deployment,
+            seed_options: args.seed_options,
+            nodes: args.nodes,
+            data: (!args.is_ephemeral()).then(|| args.data()),
+        };
+        let mut layout = Self::resolve(&flags, &settings)?;
+        layout.local_kms = local_kms_port.zip(settings.port_scope);
+        Ok(layout)
+    }
+
+    /// Returns the layout that `keyrum dev` has without the variables of local-kms.
+    pub(super) fn from_flags(flags: &LayoutFlags<'_>) -> Result<Self, Failure> {
+        Self::resolve(flags, &flag_settings(flags.deployment))
+    }
+
+    fn resolve(
+        args: &LayoutFlags<'_>,
+        settings: &local_kms_env::Settings,
+    ) -> Result<Self, Failure> {
+        let data_dir = args.data.as_ref().and_then(|data| DataDir::read(data).ok());
         let recorded = data_dir
             .as_ref()
             .map_or(&[][..], |data_dir| &data_dir.record().regions);
-        let mut region_names = initial_regions(&settings, recorded);
+        let mut region_names = initial_regions(settings, recorded);
         // Without --nodes, a new Region gets as many nodes as the first Region was bootstrapped with.
         let first_region_nodes = recorded
             .first()
             .map(|first| first.initial_members.len() as u64);
         let policy = FirstUsePolicy {
             is_enabled: settings.regions.is_empty(),
-            data: (!args.is_ephemeral()).then(|| args.data()),
+            data: args.data.clone(),
             configured_region: settings
                 .port_scope
                 .as_ref()
                 .map(|scope| scope.region.clone()),
             nodes: args.nodes.or(first_region_nodes).unwrap_or(DEFAULT_NODES),
         };
-        let account = settings
-            .account
-            .map_or_else(|| DEFAULT_ACCOUNT.parse(), Ok)?;
-        if data_dir.is_some() && args.account.is_none() && settings.account.is_some() {
+        let account = settings.account.unwrap_or_else(default_account);
+        if data_dir.is_some() && args.deployment.account.is_none() && settings.account.is_some() {
             output::print_stderr(&format!(
                 "keyrum: the default account is {account}, as KMS_ACCOUNT_ID says; use --account to reach keys in another one"
             ));
         }
-        // Read the seed file, and add the Regions that it names.
-        let seeds = read_seeds(args, &settings, &region_names, &policy, account)?;
-        for warning in settings
-            .warnings
-            .into_iter()
-            .chain(seeds.iter().flat_map(SeedFile::warnings))
-        {
-            output::print_stderr(&format!("keyrum: warning: {warning}"));
+        // Read the seed files, and add the Regions that they name.
+        let mut deployment = Deployment {
+            regions: region_names.clone(),
+            account: settings.seed_account.or(settings.account),
+            ..args.deployment.clone()
+        };
+        if deployment.seed_files.is_empty() {
+            deployment
+                .seed_files
+                .extend(settings.seed.clone().map(SeedSource::from));
         }
-        add_missing(
-            &mut region_names,
-            seeds.iter().flat_map(SeedFile::regions).cloned(),
-        );
+        let seed_region = settings.seed_region.as_ref().unwrap_or(&region_names[0]);
+        let contents = InitialContents::read(&deployment, seed_region, &policy, args.seed_options)?;
+        add_missing(&mut region_names, contents.regions().cloned());
         // Without --nodes, an existing Region keeps the nodes that it was bootstrapped with.
         let with_nodes = |name: Region| {
             let nodes = match (
@@ -100,23 +134,24 @@ impl Layout {
             regions: region_names.into_iter().map(with_nodes).collect(),
             policy,
             account,
-            seeds,
-            local_kms: local_kms_port.zip(settings.port_scope),
+            contents,
+            local_kms: None,
             has_data: data_dir.is_some_and(|data_dir| data_dir.record().has_started()),
         })
     }
 }
 
-/// Combines the flags with the variables of local-kms.
-fn read_settings(args: &cli::Dev, has_local_kms_port: bool) -> local_kms_env::Settings {
-    let flag_settings = local_kms_env::Settings {
-        regions: args.regions.clone(),
-        default_region: args.default_region.clone(),
-        account: args.account,
-        seed: args.seed_file.clone(),
+/// Returns the settings that the flags give. The first seed file decides whether the variables of local-kms apply.
+fn flag_settings(deployment: &Deployment) -> local_kms_env::Settings {
+    local_kms_env::Settings {
+        regions: deployment.regions.clone(),
+        account: deployment.account,
+        seed: deployment
+            .seed_files
+            .first()
+            .map(|source| source.path.clone()),
         ..local_kms_env::Settings::default()
-    };
-    flag_settings.with_variables(has_local_kms_port, &|name| std::env::var(name).ok())
+    }
 }
 
 /// Returns the Regions from the settings, or else from the existing data directory, or else the default Regions. The
@@ -138,43 +173,8 @@ fn initial_regions(settings: &local_kms_env::Settings, recorded: &[RegionRecord]
     region_names
 }
 
-/// Reads the seed file, if there is one.
-fn read_seeds(
-    args: &cli::Dev,
-    settings: &local_kms_env::Settings,
-    region_names: &[Region],
-    policy: &FirstUsePolicy,
-    account: AccountId,
-) -> Result<Option<SeedFile>, SeedFileError> {
-    let seed_context = SeedDefaults {
-        region: settings.seed_region.as_ref().unwrap_or(&region_names[0]),
-        regions: region_names,
-        policy,
-        account: settings.seed_account.unwrap_or(account),
-        parameters: &args.seed_parameter,
-    };
-    settings
-        .seed
-        .as_ref()
-        .map(|file| SeedFile::read(file, &seed_context))
-        .transpose()
-        .or_else(|error| ignore_seed_error(error, args.ignore_invalid_seed))
-}
-
-/// Prints an error as a warning if `is_ignored`, and otherwise returns it.
-pub(super) fn ignore_seed_error<T: Default>(
-    error: SeedFileError,
-    is_ignored: bool,
-) -> Result<T, SeedFileError> {
-    if !is_ignored {
-        return Err(error);
-    }
-    output::print_stderr(&format!("keyrum: warning: {}", error.as_warning()));
-    Ok(T::default())
-}
-
 /// Appends the Regions that are not in the list yet.
-fn add_missing(names: &mut Vec<Region>, more: impl Iterator<Item = Region>) {
+pub(crate) fn add_missing(names: &mut Vec<Region>, more: impl Iterator<Item = Region>) {
     for name in more {
         if !names.contains(&name) {
             names.push(name);

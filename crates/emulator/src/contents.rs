@@ -1,0 +1,212 @@
+//! Reads and installs the *initial contents* of a cluster: the identities and seed files of its deployment.
+//!
+//! Every run mode provisions its nodes through [`InitialContents`], whether they are real or simulated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use keyrum_control::Failure;
+use keyrum_control::admin_client::AdminClient;
+use keyrum_control::provision::Provision;
+use keyrum_node::deployment::{DEPLOYMENT, Deployment};
+use keyrum_node::output;
+use keyrum_operator::identities::IdentitiesFile;
+use keyrum_runtime::{BoxFuture, lock};
+use keyrum_service::Service;
+use keyrum_types::Region;
+
+use crate::first_use::FirstUsePolicy;
+use crate::seed::{SeedDefaults, SeedFile, SeedFileError};
+
+/// The flags that decide how `keyrum dev` and `keyrum cluster up` treat their seed files.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct SeedOptions {
+    /// Warn about a seed file that is invalid or cannot be applied, and start anyway
+    #[arg(long, help_heading = DEPLOYMENT)]
+    pub ignore_invalid_seed: bool,
+    /// Change existing keys, aliases and identities to match the templates, as a stack update would. A key that was
+    /// removed from its template is disabled, and never deleted
+    #[arg(long, help_heading = DEPLOYMENT)]
+    pub update_stacks: bool,
+}
+
+/// Where the summary of an installation is printed.
+#[derive(Debug, Clone, Copy)]
+pub enum SummaryOutput {
+    /// Standard output.
+    Stdout,
+    /// Standard error, because standard output belongs to a command or a result.
+    Stderr,
+    /// Nowhere.
+    Discard,
+}
+
+/// The identities and keys that are created at startup, and again after each reset.
+pub struct InitialContents {
+    identities: Option<IdentitiesFile>,
+    seeds: Option<SeedFile>,
+    options: SeedOptions,
+    /// Whether seeded replicas must have left the Creating state. That is the default.
+    pub waits_for_replicas: bool,
+    /// The default is standard output.
+    pub summary: SummaryOutput,
+}
+
+impl InitialContents {
+    /// Reads and checks a deployment's files, and prints their warnings. The seeds' default Region is `region`. They may
+    /// also name the deployment's Regions, and those that `policy` admits.
+    pub fn read(
+        deployment: &Deployment,
+        region: &Region,
+        policy: &FirstUsePolicy,
+        options: SeedOptions,
+    ) -> Result<Self, Failure> {
+        let defaults = SeedDefaults {
+            region,
+            regions: &deployment.regions,
+            policy,
+            account: deployment.account(),
+            parameters: &deployment.seed_parameters,
+        };
+        let sources = &deployment.seed_files;
+        if sources.is_empty() && !deployment.seed_parameters.is_empty() {
+            warn("the seed parameters have no effect, because there is no seed file");
+        }
+        let seeds = (!sources.is_empty()).then(|| SeedFile::read_all(sources, &defaults));
+        let seeds = seeds
+            .transpose()
+            .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?;
+        let identities = deployment
+            .identities
+            .as_deref()
+            .map(IdentitiesFile::read)
+            .transpose()?;
+        if options.update_stacks && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
+            warn("--update-stacks has no effect, because no seed file is a template");
+        }
+        let is_declared = |arn: &str| identities.as_ref().is_some_and(|file| file.declares(arn));
+        for warning in seeds.iter().flat_map(|seeds| seeds.warnings(is_declared)) {
+            warn(&warning);
+        }
+        Ok(Self {
+            identities,
+            seeds,
+            options,
+            waits_for_replicas: true,
+            summary: SummaryOutput::Stdout,
+        })
+    }
+
+    /// Reads like [`read`](Self::read), with the deployment's first Region as the default. The seeds may name any AWS
+    /// Region, so the caller must either start their [`regions`](Self::regions) or [check](Self::require_regions) them.
+    pub fn read_for_any_region(
+        deployment: &Deployment,
+        data: Option<PathBuf>,
+        options: SeedOptions,
+    ) -> Result<Self, Failure> {
+        let policy = FirstUsePolicy {
+            is_enabled: true,
+            configured_region: None,
+            data,
+            nodes: 1,
+        };
+        Self::read(deployment, &deployment.regions[0], &policy, options)
+    }
+
+    /// Returns the contents of the seed files, if there are any.
+    pub fn seeds(&self) -> Option<&SeedFile> {
+        self.seeds.as_ref()
+    }
+
+    /// Returns the Regions that the seeds need. A Region may be repeated.
+    pub fn regions(&self) -> impl Iterator<Item = &Region> {
+        self.seeds.iter().flat_map(SeedFile::regions)
+    }
+
+    /// Fails, with `remedy` as the next step, if the seeds need a Region that is not `available`.
+    pub fn require_regions(&self, available: &[Region], remedy: &str) -> Result<(), Failure> {
+        let Some(missing) = self.regions().find(|region| !available.contains(region)) else {
+            return Ok(());
+        };
+        let available = Vec::from_iter(available.iter().map(Region::as_str)).join(", ");
+        Err(format!(
+            "the seed files have a key in {missing}, but the cluster has only {available}; {remedy}"
+        )
+        .into())
+    }
+
+    async fn install_seeds(&self, seeds: &SeedFile, services: &[Service]) -> Result<(), Failure> {
+        let nodes = BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)));
+        self.check(&Vec::from_iter(nodes.keys().cloned()))?;
+        let summary = seeds
+            .apply(&nodes, self.waits_for_replicas, self.options.update_stacks)
+            .await;
+        let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
+        self.print(&summary.or_else(|error| ignore_error(error, is_ignored))?);
+        seeds.remember_stacks().map_err(|cause| format!("cannot record the stacks in the data directory ({cause}); check its permissions and free space").into())
+    }
+
+    fn print(&self, summary: &str) {
+        match self.summary {
+            SummaryOutput::Stdout => output::print_best_effort(summary),
+            SummaryOutput::Stderr => output::print_stderr(summary.trim_end()),
+            SummaryOutput::Discard => {}
+        }
+    }
+}
+
+impl Provision for InitialContents {
+    fn stacks(&self) -> Vec<serde_json::Value> {
+        let catalog = self.seeds().and_then(SeedFile::catalog);
+        catalog
+            .iter()
+            .flat_map(|catalog| &catalog.stacks)
+            .map(|stack| stack.to_json())
+            .collect()
+    }
+
+    fn needs_services(&self) -> bool {
+        self.seeds.is_some()
+    }
+
+    fn check(&self, regions: &[Region]) -> Result<(), Failure> {
+        self.require_regions(
+            regions,
+            "remove the key from the seed files, and start again",
+        )
+    }
+
+    fn install<'a>(
+        &'a self,
+        home: &'a [AdminClient],
+        services: &'a [Service],
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            if let Some(identities) = &self.identities {
+                self.print(&identities.declare(home).await?);
+            }
+            match &self.seeds {
+                Some(seeds) => self.install_seeds(seeds, services).await,
+                None => Ok(()),
+            }
+        })
+    }
+}
+
+/// Prints an error as a warning if `is_ignored`, and otherwise returns it.
+fn ignore_error<T: Default>(error: SeedFileError, is_ignored: bool) -> Result<T, SeedFileError> {
+    if !is_ignored {
+        return Err(error);
+    }
+    warn(&error.as_warning());
+    Ok(T::default())
+}
+
+/// Prints a warning once, although a sweep reads the same files for each of its cells.
+fn warn(warning: &str) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if lock(&PRINTED).insert(warning.to_owned()) {
+        output::print_stderr(&format!("keyrum: warning: {warning}"));
+    }
+}

@@ -1,0 +1,241 @@
+//! Installs a deployment's identities and seed files before a run begins.
+//!
+//! As under `keyrum cluster up`, the nodes first run on a network of their own, without faults or clients, and with every
+//! mechanism. The run then starts them from the same disks. Its times, faults and measurements therefore do not depend on
+//! how long the installation took. The seed determines both parts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use keyrum_consensus::{ReadMode, Timing};
+use keyrum_control::Failure;
+use keyrum_control::provision::{Provision, wait_for_deliveries};
+use keyrum_lab::names::default_regions;
+use keyrum_lab::state_checks::Finding;
+use keyrum_lab::workload::{Route, Workload};
+use keyrum_node::deployment::Deployment;
+use keyrum_node::output;
+use keyrum_server::admin::identities::IdentityList;
+use keyrum_service::Service;
+use keyrum_state::FEATURE_LEVEL_SUPPORTED;
+use keyrum_store::CrashMode;
+use keyrum_types::{AccountId, LogIndex, MultiRegionRole};
+
+use super::{RUN, Run, membership};
+use crate::clock_and_entropy::SimTime;
+use crate::fault_effects::EffectCounts;
+use crate::hosts::Hosts;
+use crate::network::{SharedNetwork, SimNetwork};
+use crate::node::{ClusterContext, Machine};
+use crate::operator::{self, Operator};
+use crate::switchboard::SwitchedOff;
+use crate::trace::Trace;
+use crate::{STEP_MS, SimOptions, cluster};
+
+/// How long before the run the installation begins, which is also its time limit.
+const LEAD_MS: u32 = 120_000;
+
+/// What the run's checks must know about the installation.
+#[derive(Default)]
+pub(super) struct Seeded {
+    /// The last applied log index of each Region.
+    last_indexes: BTreeMap<usize, LogIndex>,
+    /// The accounts with seeded keys, apart from the run's own.
+    pub(super) other_accounts: BTreeSet<AccountId>,
+    /// The identities and logical IDs after the installation.
+    pub(super) identities: Option<IdentityList>,
+}
+
+impl Seeded {
+    /// Returns the first log index of a Region that the run's clients can have caused.
+    pub(super) fn first_own_index(&self, region: usize) -> LogIndex {
+        self.last_indexes.get(&region).map_or(0, |last| last + 1)
+    }
+}
+
+/// Returns a run's deployment, with the names of all its Regions.
+pub(super) fn deployment_of(options: &SimOptions) -> Deployment {
+    let mut deployment = match &options.scenario {
+        Some((_, scenario)) => scenario.topology.deployment(),
+        None => options.deployment.clone(),
+    };
+    if deployment.regions.is_empty() {
+        deployment.regions = default_regions();
+    }
+    deployment.regions.truncate(options.regions);
+    deployment
+}
+
+/// Returns the workloads of a run without a scenario. A propagation delay makes the endpoint's reads eventual.
+pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec<Workload> {
+    let mut workloads = Workload::standard(regions);
+    let has_delay = !deployment.propagation_delay.unwrap_or_default().is_zero();
+    for workload in &mut workloads {
+        if has_delay && workload.route == Route::Endpoint {
+            workload.reads = Some(ReadMode::Eventual);
+        }
+    }
+    workloads
+}
+
+impl Run {
+    /// Puts the deployment's contents on the disks of the machines, which have not run yet.
+    pub(super) fn install_deployment(
+        &mut self,
+        provision: Option<&Arc<dyn Provision>>,
+    ) -> Result<(), Finding> {
+        if !self.machines[0].cluster.deployment.has_contents() {
+            return Ok(());
+        }
+        let provision = provision
+            .expect("a deployment with seed files or identities needs `SimOptions::provision`");
+        let mut installation = Installation::start(self);
+        let identities = installation.provision(provision.clone());
+        let noted = identities.and_then(|identities| self.note_contents(&installation, identities));
+        for (machine, used) in self.machines.iter().zip(&installation.machines) {
+            used.disk.borrow().crash(CrashMode::KeepAll);
+            installation.hosts.kill(&used.location.host());
+            machine.last_start.replace(used.last_start.take());
+            machine.audit.replace(used.audit.take());
+            // The number of the start selects the node's random numbers, which must not repeat.
+            machine.process.borrow_mut().boots = used.process.take().boots;
+        }
+        noted.map_err(|error| Finding::new(RUN, error))
+    }
+
+    /// Tells the checks and the script which keys and roles exist.
+    fn note_contents(
+        &mut self,
+        installation: &Installation,
+        identities: IdentityList,
+    ) -> Result<(), Failure> {
+        let mut primaries = BTreeMap::new();
+        for (machine, service) in self
+            .machines
+            .iter()
+            .zip(installation.services().ok_or("a node has stopped")?)
+        {
+            let (region, state) = (machine.location.region, service.group().state());
+            let last_index = self.seeded.last_indexes.entry(region).or_default();
+            *last_index = (*last_index).max(*service.group().applied().borrow());
+            for key in state.all_keys() {
+                self.cluster_map
+                    .seeded_keys
+                    .borrow_mut()
+                    .insert(key.id.to_string());
+                self.seeded.other_accounts.insert(key.reference().account);
+                if key.multi_region == Some(MultiRegionRole::Primary)
+                    && *primaries.entry(key.reference()).or_insert(region) != region
+                {
+                    let id = key.id;
+                    return Err(format!("the seed files define {id} as a primary key in two Regions, which the checks cannot tell from a bug; describe one of them under `replicas`").into());
+                }
+            }
+        }
+        self.seeded.other_accounts.remove(&cluster::account());
+        let count = self.cluster_map.seeded_keys.borrow().len();
+        self.trace.line(
+            "run",
+            format_args!("the deployment is installed, with {count} keys"),
+        );
+        if let Some(script) = &self.script {
+            for warning in script.run.set_principals(&identities)? {
+                output::print_stderr(&format!("warning: {warning}"));
+            }
+        }
+        self.seeded.identities = Some(identities);
+        Ok(())
+    }
+}
+
+/// A second set of machines, on the disks of a run's machines.
+struct Installation {
+    cluster: ClusterContext,
+    hosts: Hosts,
+    machines: Vec<Rc<Machine>>,
+    operator: Operator,
+}
+
+impl Installation {
+    fn start(run: &Run) -> Self {
+        let (time, effects) = (SimTime::default(), EffectCounts::default());
+        let original = &run.machines[0].cluster;
+        let cluster = ClusterContext {
+            deployment: Rc::new(Deployment {
+                enforce_iam: original.deployment.enforce_iam,
+                ..Deployment::default()
+            }),
+            scenario: None,
+            timing: Timing::default(),
+            network: Arc::new(SharedNetwork::new(run.seed, time.clone(), effects.clone())),
+            trace: Trace::new(time.clone(), None),
+            switched_off: SwitchedOff::new(BTreeSet::new(), None, time.clone()),
+            key_stores: None,
+            service_faults: Vec::new(),
+            certificates: None,
+            effects,
+            time,
+            ..original.clone()
+        };
+        let has_own_clocks = false;
+        let (mut hosts, mut machines) = (Hosts::new(run.seed, has_own_clocks), Vec::new());
+        for machine in &run.machines {
+            let machine = Machine::new(
+                machine.location,
+                machine.disk.borrow().clone(),
+                cluster.clone(),
+            );
+            machine.clock.set_offset_ms(-i64::from(LEAD_MS));
+            membership::start_machine(&mut hosts, &machine);
+            machines.push(machine);
+        }
+        let mut world = run.operator.world.clone();
+        world.network = Arc::new(SimNetwork {
+            host: operator::HOST.into(),
+            shared: cluster.network.clone(),
+            time: cluster.time.clone(),
+        });
+        Self {
+            cluster,
+            hosts,
+            machines,
+            operator: Operator::new(world),
+        }
+    }
+
+    /// Returns the service of each machine, once all of them have the latest feature level.
+    fn services(&self) -> Option<Vec<Service>> {
+        let service = |machine: &Rc<Machine>| {
+            let service = machine.process.borrow().running.as_ref()?.service.clone();
+            (service.group().state().feature_level() >= FEATURE_LEVEL_SUPPORTED).then_some(service)
+        };
+        self.machines.iter().map(service).collect()
+    }
+
+    /// Runs the installer, and returns the resulting identities.
+    fn provision(&mut self, provision: Arc<dyn Provision>) -> Result<IdentityList, Failure> {
+        let services = self.run_until(|| self.services())?;
+        let home = self.cluster.roster.nodes_in(0).into_iter();
+        let home = Vec::from_iter(home.map(|node| operator::admin(&self.operator.world, node)));
+        let mut result = self.operator.start(&mut self.hosts, async move {
+            provision.install(&home, &services).await?;
+            while !wait_for_deliveries(&services).await {}
+            Ok::<_, Failure>(home[0].identities().await?)
+        });
+        self.run_until(|| result.try_recv().ok())?
+    }
+
+    fn run_until<T>(&self, mut result: impl FnMut() -> Option<T>) -> Result<T, Failure> {
+        let ClusterContext { time, network, .. } = &self.cluster;
+        while time.ms() < LEAD_MS.into() {
+            self.hosts.step(|| network.tcp.deliver());
+            time.set_ms(time.ms() + STEP_MS);
+            if let Some(result) = result() {
+                return Ok(result);
+            }
+        }
+        let seconds = LEAD_MS / 1000;
+        Err(format!("the deployment was not installed within {seconds} simulated seconds; use smaller seed files").into())
+    }
+}

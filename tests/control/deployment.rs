@@ -1,0 +1,196 @@
+//! The contract that every run mode accepts the same deployment, and gives it the same meaning.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Stdio;
+
+use keyrum_tests::{Cluster, ClusterSpec, combined_output, sdk, wait};
+use tempfile::TempDir;
+use tokio::process::Command;
+
+const APP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cdk-app");
+const SEED: &str = "--seed-file app/cdk.out";
+const DENIAL: &str = "no identity-based policy allows the kms:Decrypt action";
+
+/// A working directory with the binary, the CDK app and this module's fixtures.
+struct Project(TempDir);
+
+impl Project {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("control/deployment");
+        symlink(APP, dir.path().join("app")).unwrap();
+        symlink(fixtures, dir.path().join("fixtures")).unwrap();
+        symlink(
+            keyrum_tests::keyrum().canonicalize().unwrap(),
+            dir.path().join("keyrum"),
+        )
+        .unwrap();
+        Self(dir)
+    }
+
+    fn shell(&self, line: &str) -> Command {
+        let mut command = Command::new("sh");
+        command
+            .args(["-ec", line])
+            .current_dir(&self.0)
+            .kill_on_drop(true);
+        command
+    }
+
+    /// Runs a shell command that must exit with `status`, and returns its output.
+    async fn expect(&self, status: i32, line: &str) -> String {
+        let output = self.shell(line).output().await.unwrap();
+        let text = combined_output(&output);
+        assert_eq!(output.status.code(), Some(status), "{line}\n{text}");
+        text
+    }
+
+    /// Runs a command that involves `failover.py`, which must be denied.
+    async fn expect_denial(&self, line: &str) {
+        let text = self
+            .expect(0, &format!("{line} >log; cat denials; rm denials"))
+            .await;
+        assert!(text.contains(DENIAL), "{line}\n{text}");
+    }
+}
+
+/// Catches a mode that ignores the seed files or loses them in a reset, and a `cluster up` that needs a topology file.
+#[tokio::test]
+async fn extended_the_cdk_failover_is_denied_in_every_mode() {
+    let project = Project::new();
+    // The scenario's script expects the denial.
+    for mode in [
+        "sim --seed 1 --scenario",
+        "sweep --seeds 1 --vary nodes=1,3",
+        "run --set nodes=1",
+    ] {
+        project
+            .expect(0, &format!("./keyrum lab {mode} app/failover.toml {SEED}"))
+            .await;
+    }
+    // The status 3 means that both runs pass, and 1 that a run with the mechanism fails.
+    let compare = "./keyrum lab compare --without read-index --scenario app/failover.toml";
+    project.expect(3, &format!("{compare} {SEED}")).await;
+    project
+        .expect(1, &format!("{compare} --seed-file app/fixed.out"))
+        .await;
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
+    let program = "python3 fixtures/failover.py";
+    project
+        .expect_denial(&format!(
+            "./keyrum lab explore {SEED} --role orders --call Decrypt --fault outage -- {program}"
+        ))
+        .await;
+    for mode in ["dev", "cluster up"] {
+        let start = format!(
+            "exec ./keyrum {mode} {SEED} --nodes 1 --port 0 --data data --ready-file ready"
+        );
+        let mut server = project.shell(&start).stdout(Stdio::null()).spawn().unwrap();
+        let is_ready = async || project.0.path().join("ready").exists();
+        wait::until_true("the ready file", wait::LONG, is_ready).await;
+        let failover = format!(
+            "eval \"$(./keyrum env --data data --role orders)\"; {program} ./keyrum fault outage us-east-1 --data data"
+        );
+        project.expect_denial(&failover).await;
+        project.expect(0, "./keyrum test reset --data data").await;
+        project.expect_denial(&failover).await;
+        project.expect(0, "./keyrum cluster stop --data data").await;
+        assert!(server.wait().await.unwrap().success());
+        fs::remove_dir_all(project.0.path().join("data")).unwrap();
+    }
+}
+
+/// Catches a checker that blames the cluster for seeded state, a simulation that its seed no longer determines, and a
+/// replay command that omits the deployment.
+#[tokio::test]
+async fn a_simulated_deployment_is_checked_and_replayed() {
+    let project = Project::new();
+    project
+        .expect(
+            0,
+            "./keyrum lab sim --seed 1 --scenario fixtures/own-names.toml",
+        )
+        .await;
+    let flags = "--minutes 0.25 --region-count 2 --nodes 1 --faults none --seed-file @sa-east-1=fixtures/keys.yaml --account 111122223333";
+    project
+        .expect(
+            0,
+            &format!("./keyrum lab sim --seed 1 {flags} --trace first --history history.json"),
+        )
+        .await;
+    let history = fs::read_to_string(project.0.path().join("history.json")).unwrap();
+    assert!(
+        history.contains("arn:aws:kms:sa-east-1:111122223333:key/")
+            && !history.contains("eu-west-1")
+    );
+    let history: serde_json::Value = serde_json::from_str(&history).unwrap();
+    let replay = history["replay"].as_str().unwrap();
+    project
+        .expect(0, &format!("./{replay} --trace second; cmp first second"))
+        .await;
+}
+
+/// Catches a guarded cluster that seed files, or a start without its topology file, open to undeclared callers. Also
+/// catches a flag that does not replace the file's setting.
+#[tokio::test]
+async fn a_guarded_cluster_stays_guarded() {
+    let identities = format!("{APP}/../../cluster-config/identities.toml");
+    let mut cluster = Cluster::up(&ClusterSpec {
+        regions: vec![("us-east-1", 1), ("eu-west-1", 1)],
+        credentials: "declared",
+        test_clock: false,
+        extra_config: format!("seed_files = ['{APP}/cdk.out']\nidentities = 'missing.toml'"),
+        arguments: vec!["--identities".to_owned(), identities],
+        ..ClusterSpec::one_region(1)
+    })
+    .await;
+    let explained = cluster
+        .run_keyrum(
+            "policy",
+            &["explain", "role/orders", "Decrypt", "alias/orders"],
+        )
+        .await;
+    assert!(
+        combined_output(&explained).contains("ALLOWED"),
+        "{explained:?}"
+    );
+    let kms = sdk::client(cluster.endpoint(), "us-east-1", "000000000000");
+    let error = kms
+        .list_keys()
+        .send()
+        .await
+        .unwrap_err()
+        .into_service_error();
+    assert_eq!(error.meta().code(), Some("UnrecognizedClientException"));
+    cluster.stop().await;
+    let line = format!(
+        "./keyrum cluster up --port 0 --data '{}'",
+        cluster.data().display()
+    );
+    assert!(
+        Project::new()
+            .expect(1, &line)
+            .await
+            .contains("has a topology file")
+    );
+}
+
+/// Catches a seed option of the Rust package that does not reach the cluster.
+#[test]
+fn the_rust_package_loads_seed_files() {
+    let builder = keyrum::Cluster::builder()
+        .program(keyrum_tests::keyrum())
+        .seed_file(format!("{APP}/cdk.out"));
+    assert!(
+        builder
+            .clone()
+            .seed_parameter("Unknown", "1")
+            .start()
+            .is_err()
+    );
+    assert!(builder.start().unwrap().output().contains("role/orders"));
+}
