@@ -5,54 +5,14 @@
 //! - [`Blocking::compute_on_new_thread`] is for longer computations.
 //! - [`Blocking::spawn_precomputation`] is for optional work that no caller waits for.
 
-use std::cell::Cell;
 use std::io;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::disk_latency::SimulatedDiskLatency;
 use crate::priority::lower_thread_priority;
 use crate::slow_work::SlowWorkLimiter;
-use crate::task_group::TaskGroup;
-
-thread_local! {
-    /// Whether the simulation's thread is running the work of [`Blocking::run`].
-    static IS_BLOCKING_WORK: Cell<bool> = const { Cell::new(false) };
-}
-
-/// The current latency of a simulated host's disk.
-#[derive(Debug, Default)]
-pub struct SimulatedDiskLatency {
-    /// The delay of each blocking operation, in milliseconds.
-    pub ms: AtomicU64,
-    /// How many operations have been delayed.
-    pub waits: AtomicU64,
-}
-
-impl SimulatedDiskLatency {
-    /// Delays a read of a file. Within [`Blocking::run`], the caller has already waited. Any other read blocks the
-    /// async thread, and so stalls every task of the simulated process.
-    pub fn delay_read(&self) {
-        if !IS_BLOCKING_WORK.get()
-            && let Some(delay) = self.next_delay()
-        {
-            TaskGroup::stall_current(delay);
-        }
-    }
-
-    /// Returns the delay for one operation and counts it, or `None` if the disk is not slow.
-    fn next_delay(&self) -> Option<Duration> {
-        match self.ms.load(Ordering::Relaxed) {
-            0 => None,
-            ms => {
-                self.waits.fetch_add(1, Ordering::Relaxed);
-                Some(Duration::from_millis(ms))
-            }
-        }
-    }
-}
 
 /// Selects how blocking work, such as disk I/O or bulk key derivation, is run.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +21,7 @@ pub enum Blocking {
     Threads,
     /// The work runs inline, on a simulation's only thread.
     Inline,
-    /// The work runs inline, after the simulated disk's latency has passed.
+    /// The work runs inline, and its result waits for the simulated disk.
     Slowed(&'static SimulatedDiskLatency),
 }
 
@@ -76,14 +36,6 @@ fn spawn_blocking(work: Box<dyn FnOnce() + Send>) -> tokio::task::JoinHandle<()>
 }
 
 impl Blocking {
-    /// Returns the delay for one disk operation, if the disk is simulated and currently slow.
-    pub fn disk_delay(self) -> Option<Duration> {
-        match self {
-            Self::Threads | Self::Inline => None,
-            Self::Slowed(latency) => latency.next_delay(),
-        }
-    }
-
     /// Runs `work` to completion and returns its result. Outside a simulation, other tasks continue meanwhile.
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
@@ -99,15 +51,7 @@ impl Blocking {
                     .expect("the blocking task sends its result before it ends")
             }
             Self::Inline => work(),
-            Self::Slowed(latency) => {
-                if let Some(wait) = latency.next_delay() {
-                    tokio::time::sleep(wait).await;
-                }
-                IS_BLOCKING_WORK.set(true);
-                let result = work();
-                IS_BLOCKING_WORK.set(false);
-                result
-            }
+            Self::Slowed(latency) => latency.run(work).await,
         }
     }
 

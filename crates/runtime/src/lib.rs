@@ -7,6 +7,7 @@
 mod blocking;
 mod deadline;
 pub mod descriptors;
+mod disk_latency;
 mod idle_connections;
 pub mod lock;
 mod network;
@@ -19,8 +20,9 @@ mod task_group;
 mod tasks;
 mod world;
 
-pub use blocking::{Blocking, SimulatedDiskLatency};
+pub use blocking::Blocking;
 pub use deadline::{deadline_within, excluded_from_deadline, with_request_deadline};
+pub use disk_latency::SimulatedDiskLatency;
 pub use idle_connections::IdleConnections;
 pub use lock::lock;
 pub use network::{BoxStream, Listener, Network, Stream, network_with_source_addr, reset_on_drop};

@@ -6,19 +6,27 @@
 
 pub(crate) mod failing;
 pub(crate) mod real;
+pub(crate) mod scheduler;
 pub(crate) mod sim;
 pub(crate) mod timed;
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use crate::StoreError;
+use scheduler::{AfterSync, DiskScheduler};
 
 /// A real or simulated disk.
 pub trait Disk: Send + Sync + 'static {
-    /// Returns whether a store writes on the caller's thread instead of its own thread. Callbacks then run inside the
-    /// call that caused them.
+    /// Returns whether a store writes without a thread of its own. Unless the disk has a scheduler, callbacks then run
+    /// inside the call that caused them.
     fn writes_inline(&self) -> bool;
+
+    /// Returns the scheduler that runs a store's writer as a simulated task, if the disk has one.
+    fn scheduler(&self) -> Option<Arc<dyn DiskScheduler>> {
+        None
+    }
 
     /// Opens or creates a store's directory, and locks it.
     fn open(&self, dir: &Path) -> Result<Box<dyn StoreDir>, StoreError>;
@@ -84,6 +92,11 @@ pub trait StoreDir: Send + Sync {
 
     /// Makes the creations, renames and removals in a subdirectory durable. `""` selects the store's directory itself.
     fn sync_dir(&self, subdir: &str) -> io::Result<()>;
+
+    /// Runs `callback` once all syncs so far have ended. Only a simulated sync can return before it has ended.
+    fn after_syncs(&self, callback: AfterSync) {
+        callback();
+    }
 
     /// Opens the sled database in which older releases kept their data (directory format 2 or older). Returns `None` if
     /// there is no such database.

@@ -34,6 +34,7 @@ pub use budget::{LogPressure, Retention};
 pub use corruption::{CORRUPTIBLE_FILES, CorruptedRange, FileCorruption, corrupt_file};
 pub use disk::failing::{DiskFault, DiskFaults, FailingDisk};
 pub use disk::real::RealDisk;
+pub use disk::scheduler::{AfterSync, DiskScheduler, WriterStep};
 pub use disk::sim::{CrashEffects, CrashMode, SimDisk};
 pub use disk::timed::{SyncObserver, TimedDisk};
 pub use disk::{Database, Disk, DiskFile, DiskSpace, IfMissing, StoreDir};

@@ -9,6 +9,7 @@
 mod dispatch;
 pub(crate) mod shared;
 pub(crate) mod writer;
+mod writer_task;
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -147,7 +148,7 @@ impl Store {
             dir: RwLock::new(Some(dir.clone())),
         });
         let writer = Writer::new(dir, shared.clone(), log, committed);
-        let inner = StoreInner::start(writer, shared, disk.writes_inline())?;
+        let inner = StoreInner::start(writer, shared, &*disk)?;
         Ok(Self {
             inner: Arc::new(inner),
         })
@@ -273,8 +274,8 @@ impl Store {
     /// Queues rows for appending to the log. `last_id` is the log ID of the last row.
     ///
     /// The rows can be read immediately. `done` runs once they and all earlier requests are durable. Concurrent appends
-    /// share one sync. This method does not block, except in a simulation, where it completes the append before it
-    /// returns.
+    /// share one sync. This method does not block, except on a simulated disk without a scheduler, where it completes
+    /// the append before it returns.
     pub fn append(&self, rows: Vec<LogRow>, last_id: Vec<u8>, done: AppendDone) {
         if let Err((done, error)) = self.queue_append(rows, last_id, done) {
             done(Err(error));
@@ -314,8 +315,8 @@ impl Store {
                 committed: view.committed.clone(),
             };
             let queued = QueuedRequest { request, done };
-            // A writer without a thread runs inside `send` and locks the view itself, so it is called below, after the
-            // lock is released.
+            // A writer without a thread may run inside `send` and lock the view itself, so it is called below, after
+            // the lock is released.
             if inner.has_thread() {
                 return inner.send(queued);
             }

@@ -3,14 +3,12 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::time::Duration;
 
-use keyrum_runtime::{Blocking, spawn};
+use keyrum_runtime::Blocking;
 use keyrum_store::{LogRow, Store, StoreError};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
-use tokio::time::Instant;
 
 use crate::election::vote_tracker::VoteTracker;
 use crate::raft::format;
@@ -27,8 +25,6 @@ pub(crate) struct LogStorage {
     vote_tracker: VoteTracker,
     purges: Purges,
     pending_writes: PendingWrites,
-    /// When the last pending sync of a slow simulated disk completes.
-    simulated_sync_until: Option<Instant>,
 }
 
 impl LogStorage {
@@ -39,7 +35,6 @@ impl LogStorage {
             vote_tracker: VoteTracker::default(),
             purges: Purges::default(),
             pending_writes: PendingWrites::default(),
-            simulated_sync_until: None,
         }
     }
 
@@ -55,21 +50,6 @@ impl LogStorage {
 
     pub(crate) fn pending_writes(&self) -> PendingWrites {
         self.pending_writes.clone()
-    }
-
-    /// Returns when a sync that starts now completes on a slow simulated disk, or `None` if it needs no delay. Syncs
-    /// complete in order.
-    fn simulated_sync_end(&mut self) -> Option<Instant> {
-        let delay = self.blocking.disk_delay();
-        if delay.is_none() && self.simulated_sync_until.is_none() {
-            return None;
-        }
-        let now = Instant::now();
-        let pending_until = self.simulated_sync_until.filter(|until| *until > now);
-        // Complete 1 ms, which is one timer tick, after the previous sync, so that the order is kept.
-        let after_previous = pending_until.map(|until| until + Duration::from_millis(1));
-        self.simulated_sync_until = after_previous.max(delay.map(|delay| now + delay));
-        self.simulated_sync_until
     }
 
     /// Returns the entries in `from..to`, as far as they fit in `bytes_max`. Only cached entries are read on the
@@ -213,20 +193,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             return Ok(());
         };
         let pending = self.pending_writes.begin();
-        let sync_end = self.simulated_sync_end();
-        // On a slow simulated disk, the completion is reported only once the simulated sync has ended.
         let done = Box::new(move |result: Result<(), StoreError>| {
-            let complete = move || {
-                drop(pending);
-                done.io_completed(result.map_err(io::Error::other));
-            };
-            match sync_end {
-                None => complete(),
-                Some(until) => drop(spawn(async move {
-                    tokio::time::sleep_until(until).await;
-                    complete();
-                })),
-            }
+            drop(pending);
+            done.io_completed(result.map_err(io::Error::other));
         });
         self.store.append(rows, format::encode(&last), done);
         Ok(())

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::LazyLock;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use keyrum_peers::Links;
-use keyrum_runtime::{Blocking, SimulatedDiskLatency, World, spawn};
+use keyrum_runtime::{World, spawn};
 use keyrum_state::{Caller, Command, command};
-use keyrum_store::{SimDisk, Store, StoreConfig};
+use keyrum_store::{DiskFault, DiskFaults, FailingDisk, RealDisk, SimDisk, Store, StoreConfig};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,6 +21,20 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a node on a simulated disk, which does not need a thread.
 async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> Group {
+    let store = Store::open(
+        SimDisk::new().shared(),
+        Path::new("node"),
+        StoreConfig::default(),
+    );
+    start_on(store.unwrap(), node, peers, world).await
+}
+
+async fn start_on(
+    store: Store,
+    node: NodeId,
+    peers: &BTreeMap<NodeId, String>,
+    world: World,
+) -> Group {
     let region: keyrum_types::Region = "us-east-1".parse().unwrap();
     let config = GroupConfig {
         cluster_id: "reads".to_owned(),
@@ -33,8 +47,6 @@ async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> 
         snapshot_every: 1000,
         timing: Default::default(),
     };
-    let disk = SimDisk::new().shared();
-    let store = Store::open(disk, Path::new("node"), StoreConfig::default()).unwrap();
     let links = Links::simulated("reads", &region, node);
     Group::start(config, world, store, links).await.unwrap()
 }
@@ -108,7 +120,10 @@ async fn a_node_follows_one_leader() {
 /// Catches a linearizable read that waits until the followers have synced earlier entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_do_not_wait_for_disks() {
-    static DISK: LazyLock<SimulatedDiskLatency> = LazyLock::new(SimulatedDiskLatency::default);
+    let (dir, faults) = (
+        tempfile::tempdir().unwrap(),
+        Arc::new(DiskFaults::default()),
+    );
     #[expect(
         clippy::disallowed_methods,
         reason = "only the operating system can choose free ports"
@@ -121,9 +136,13 @@ async fn reads_do_not_wait_for_disks() {
     drop(listeners);
     let mut groups = Vec::new();
     for node in peers.keys() {
-        let mut world = World::real();
-        world.blocking = Blocking::Slowed(&DISK);
-        groups.push(start(*node, &peers, world).await);
+        let disk = FailingDisk::wrap(RealDisk::shared(), faults.clone());
+        let store = Store::open(
+            disk,
+            &dir.path().join(node.to_string()),
+            StoreConfig::default(),
+        );
+        groups.push(start_on(store.unwrap(), *node, &peers, World::real()).await);
     }
     for group in &groups {
         group.ready().await.unwrap();
@@ -133,7 +152,8 @@ async fn reads_do_not_wait_for_disks() {
     let leader = groups.iter().find(|group| group.is_leader()).unwrap();
 
     // Slow down every disk, and read while a write waits for its syncs.
-    DISK.ms.store(3_000, Ordering::Relaxed);
+    let by = Duration::from_secs(3);
+    faults.inject(1, DiskFault::Slow { by });
     let before = leader.status().last_log;
     let proposer = leader.clone();
     let write = spawn(async move {
@@ -153,7 +173,7 @@ async fn reads_do_not_wait_for_disks() {
     sleep(Duration::from_millis(100)).await;
     assert!(!write.is_finished(), "the read waited for a disk");
     // Let the write finish. The leader then records the commit index that it sends.
-    DISK.ms.store(0, Ordering::Relaxed);
+    faults.clear(1);
     let write_result = timeout(TIMEOUT, write).await.unwrap().unwrap().unwrap();
     let sent_commit_index = || {
         leader

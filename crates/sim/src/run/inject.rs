@@ -3,10 +3,8 @@
 //! - A scheduled two-way partition holds traffic, like one between real processes. A random or one-way partition drops
 //!   it.
 //! - When a node's process is killed, its machine stays on and refuses connections.
-//! - For lost and torn writes, power fails during a sync. At any other time there would be nothing to lose, because
-//!   writes are synced within one time step.
-//! - On a slow disk, appended log entries are readable immediately, but openraft is notified of their completion late.
-//!   Other disk operations wait before they start.
+//! - `lost-writes` and `torn-writes` wait for a sync, and cut the power during it. Any other power loss finds a sync in
+//!   progress only if syncs take time, as on a slow disk.
 //!
 //! The simulator does not support these faults:
 //!
@@ -214,7 +212,10 @@ impl Run {
             .into_iter()
             .map(cluster::node_name)
             .collect();
-        let fault = fault.resolve_nodes(&nodes, leader_of)?;
+        let mut fault = fault.resolve_nodes(&nodes, leader_of)?;
+        if let Some((spec, known)) = fault.spec_mut().zip(self.seeded.identities.as_ref()) {
+            spec.resolve_names(known)?;
+        }
         Ok(InjectedFault {
             effects: fault.effects(&nodes, self.seed)?,
             region,

@@ -1,7 +1,10 @@
 //! Simulates a disk in memory. It tracks synced and unsynced data separately, so that a simulated power loss can
 //! discard or corrupt the unsynced part.
 //!
-//! The simulation uses no threads and no clock, and a seed determines every random choice.
+//! The simulation uses no threads and no clock, and a seed determines every random choice. Syncs take time
+//! only if the disk has a [`DiskScheduler`].
+
+mod backlog;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,9 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_types::planted::{self, Bug};
 
+use crate::disk::scheduler::{AfterSync, DiskScheduler};
 use crate::disk::{Database, Disk, DiskFile, IfMissing, StoreDir};
 use crate::journal::record::PAGE_BYTES;
 use crate::{StoreError, journal};
+use backlog::Backlog;
 
 /// The unit that a disk writes atomically, unless a power loss corrupts it.
 const SECTOR_BYTES: usize = 512;
@@ -48,24 +53,21 @@ pub struct CrashEffects {
 #[derive(Debug, Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<DiskState>>,
-    on_read: Option<ReadObserver>,
+    scheduler: Option<Arc<dyn DiskScheduler>>,
 }
 
-/// A callback that runs before each read of a file.
-#[derive(Clone)]
-struct ReadObserver(Arc<dyn Fn() + Send + Sync>);
-
-impl std::fmt::Debug for ReadObserver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ReadObserver")
-    }
-}
+type Dirs = BTreeMap<PathBuf, DirState>;
 
 #[derive(Debug, Default)]
 struct DiskState {
     /// The number of crashes so far. Handles that were opened before a crash are invalid.
     generation: u64,
-    dirs: BTreeMap<PathBuf, DirState>,
+    /// The directories as the running code sees them.
+    dirs: Dirs,
+    /// The directories as a crash would find them. It exists only while syncs take time.
+    backlog: Option<Backlog<Dirs>>,
+    /// The number of syncs that have taken time.
+    delayed_syncs: u64,
     full: bool,
     /// The number of syncs that still succeed before syncs fail.
     syncs_before_failure: Option<u64>,
@@ -152,11 +154,11 @@ impl SimDisk {
         Arc::new(self.clone())
     }
 
-    /// Returns a handle to the same disk that calls `on_read` before each read of a file.
-    pub fn observing_reads(&self, on_read: impl Fn() + Send + Sync + 'static) -> Self {
+    /// Returns a handle to the same disk whose operations take the time that `scheduler` gives them.
+    pub fn scheduled_by(&self, scheduler: Arc<dyn DiskScheduler>) -> Self {
         Self {
             state: self.state.clone(),
-            on_read: Some(ReadObserver(Arc::new(on_read))),
+            scheduler: Some(scheduler),
         }
     }
 
@@ -164,6 +166,9 @@ impl SimDisk {
     /// unusable: its writes fail and change nothing. The directories can then be opened again.
     pub fn crash(&self, mode: CrashMode) -> CrashEffects {
         let mut state = self.lock();
+        if let Some(backlog) = state.backlog.take() {
+            state.dirs = backlog.contents;
+        }
         state.generation += 1;
         state.full = false;
         state.syncs_before_failure = None;
@@ -183,14 +188,19 @@ impl SimDisk {
 
     /// Returns an independent disk with the current contents of this one.
     pub fn copy(&self) -> Self {
-        let dirs = self.lock().dirs.clone();
+        let original = self.lock();
+        let dirs = original
+            .backlog
+            .as_ref()
+            .map_or(&original.dirs, |backlog| &backlog.contents)
+            .clone();
         let state = DiskState {
             dirs,
             ..DiskState::default()
         };
         let copy = Self {
             state: Arc::new(Mutex::new(state)),
-            on_read: None,
+            scheduler: None,
         };
         // Release the directories' locks, because no store is open on the copy.
         copy.crash(CrashMode::KeepAll);
@@ -269,6 +279,10 @@ impl Disk for SimDisk {
         true
     }
 
+    fn scheduler(&self) -> Option<Arc<dyn DiskScheduler>> {
+        self.scheduler.clone()
+    }
+
     fn open(&self, dir: &Path) -> Result<Box<dyn StoreDir>, StoreError> {
         let mut state = self.lock();
         let generation = state.generation;
@@ -293,6 +307,14 @@ impl Disk for SimDisk {
 }
 
 impl DirState {
+    fn create_file(&mut self, name: &str) -> u64 {
+        let inode = self.next_inode;
+        self.next_inode += 1;
+        self.files.insert(inode, Inode::default());
+        self.change_entries(vec![(name.to_owned(), Some(inode))]);
+        inode
+    }
+
     /// Applies directory changes atomically. Each one links a name to an inode, or removes the name.
     fn change_entries(&mut self, changes: Vec<(String, Option<u64>)>) {
         change_names(&mut self.names, &changes);
@@ -460,8 +482,12 @@ impl DirHandle {
         self.with_disk(|state, path| work(state.dir_state(path)))
     }
 
+    fn change<T>(&self, work: impl Change<T>) -> io::Result<T> {
+        self.with_disk(|state, path| state.change(path, work))
+    }
+
     /// Runs a write, unless the disk is full.
-    fn try_write<T>(&self, work: impl FnOnce(&mut DirState) -> io::Result<T>) -> io::Result<T> {
+    fn try_write(&self, work: impl Change<()>) -> io::Result<()> {
         self.with_disk(|state, path| {
             if state.full {
                 state.failures += 1;
@@ -470,17 +496,21 @@ impl DirHandle {
                     "no space left on device",
                 ));
             }
-            work(state.dir_state(path))
+            state.change(path, work)
         })
     }
 
     /// Runs a sync. `work` receives whether the sync succeeds.
-    fn try_sync(&self, work: impl FnOnce(&mut DirState, bool) -> io::Result<()>) -> io::Result<()> {
+    fn try_sync(
+        &self,
+        work: impl Fn(&mut DirState, bool) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        self.begin_sync()?;
         self.with_disk(|state, path| {
             if let Some(remaining) = &mut state.syncs_before_failure {
                 if *remaining == 0 {
                     state.failures += 1;
-                    work(state.dir_state(path), false)?;
+                    state.change(path, move |dir_state| work(dir_state, false))?;
                     return Err(io::Error::other("simulated input/output error"));
                 }
                 *remaining -= 1;
@@ -488,13 +518,65 @@ impl DirHandle {
             if state.syncs_lie {
                 Ok(())
             } else {
-                work(state.dir_state(path), true)
+                state.change(path, move |dir_state| work(dir_state, true))
             }
         })
     }
+
+    /// Hides all further changes from a crash until the scheduler ends the sync, if the sync takes time.
+    fn begin_sync(&self) -> io::Result<()> {
+        let Some(scheduler) = &self.disk.scheduler else {
+            return Ok(());
+        };
+        let number = self.with_disk(|state, _| {
+            if !scheduler.delays_syncs() && !state.backlog.as_ref().is_some_and(Backlog::is_syncing)
+            {
+                state.backlog = None;
+                return Ok(None);
+            }
+            state.delayed_syncs += 1;
+            let backlog = state
+                .backlog
+                .get_or_insert_with(|| Backlog::new(state.dirs.clone()));
+            backlog.begin_sync(state.delayed_syncs);
+            Ok(Some(state.delayed_syncs))
+        })?;
+        if let Some(number) = number {
+            let disk = self.disk.clone();
+            scheduler.delay_sync(Box::new(move || {
+                let callbacks = disk
+                    .lock()
+                    .backlog
+                    .as_mut()
+                    .map(|backlog| backlog.end_sync(number));
+                callbacks
+                    .into_iter()
+                    .flatten()
+                    .for_each(|callback| callback());
+            }));
+        }
+        Ok(())
+    }
 }
 
+/// A change to a directory, which can be repeated on the backlog's copy.
+trait Change<T>: Fn(&mut DirState) -> io::Result<T> + Send + 'static {}
+
+impl<T, F: Fn(&mut DirState) -> io::Result<T> + Send + 'static> Change<T> for F {}
+
 impl DiskState {
+    fn change<T>(&mut self, path: &Path, work: impl Change<T>) -> io::Result<T> {
+        let result = work(self.dir_state(path))?;
+        if let Some(backlog) = &mut self.backlog {
+            let path = path.to_owned();
+            backlog.change(move |dirs| {
+                work(dirs.entry(path).or_default())
+                    .expect("the same change succeeded on the same contents");
+            });
+        }
+        Ok(result)
+    }
+
     fn dir_state(&mut self, path: &Path) -> &mut DirState {
         self.dirs
             .get_mut(path)
@@ -524,17 +606,12 @@ impl StoreDir for SimDir {
     }
 
     fn open(&self, name: &str, if_missing: IfMissing) -> io::Result<Box<dyn DiskFile>> {
+        let name = name.to_owned();
         let inode = self
             .0
-            .with_dir(|dir_state| match dir_state.names.get(name) {
+            .change(move |dir_state| match dir_state.names.get(&name) {
                 Some(inode) => Ok(*inode),
-                None if if_missing == IfMissing::Create => {
-                    let inode = dir_state.next_inode;
-                    dir_state.next_inode += 1;
-                    dir_state.files.insert(inode, Inode::default());
-                    dir_state.change_entries(vec![(name.to_owned(), Some(inode))]);
-                    Ok(inode)
-                }
+                None if if_missing == IfMissing::Create => Ok(dir_state.create_file(&name)),
                 None => Err(file_not_found()),
             })?;
         Ok(Box::new(SimFile {
@@ -555,23 +632,35 @@ impl StoreDir for SimDir {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.with_dir(|dir_state| {
-            let inode = *dir_state.names.get(from).ok_or_else(file_not_found)?;
-            dir_state.change_entries(vec![(from.to_owned(), None), (to.to_owned(), Some(inode))]);
+        let (from, to) = (from.to_owned(), to.to_owned());
+        self.0.change(move |dir_state| {
+            let inode = *dir_state.names.get(&from).ok_or_else(file_not_found)?;
+            dir_state.change_entries(vec![(from.clone(), None), (to.clone(), Some(inode))]);
             Ok(())
         })
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.with_dir(|dir_state| {
-            dir_state.names.get(name).ok_or_else(file_not_found)?;
-            dir_state.change_entries(vec![(name.to_owned(), None)]);
+        let name = name.to_owned();
+        self.0.change(move |dir_state| {
+            dir_state.names.get(&name).ok_or_else(file_not_found)?;
+            dir_state.change_entries(vec![(name.clone(), None)]);
             Ok(())
         })
     }
 
+    fn after_syncs(&self, callback: AfterSync) {
+        if let Some(backlog) = &mut self.0.disk.lock().backlog
+            && backlog.is_syncing()
+        {
+            return backlog.notify(callback);
+        }
+        callback();
+    }
+
     fn sync_dir(&self, subdir: &str) -> io::Result<()> {
-        self.0.try_sync(|dir_state, succeeds| {
+        let subdir = subdir.to_owned();
+        self.0.try_sync(move |dir_state, succeeds| {
             if !succeeds {
                 return Ok(());
             }
@@ -598,7 +687,7 @@ impl StoreDir for SimDir {
     }
 
     fn remove_database(&self) -> io::Result<()> {
-        self.0.with_dir(|dir_state| {
+        self.0.change(|dir_state| {
             dir_state.format_2_rows = None;
             Ok(())
         })
@@ -637,8 +726,8 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {
-        if let Some(ReadObserver(on_read)) = &self.handle.disk.on_read {
-            on_read();
+        if let Some(scheduler) = &self.handle.disk.scheduler {
+            scheduler.delay_read();
         }
         self.with_inode(|file| {
             let from = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -650,14 +739,16 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.handle.try_write(|dir_state| {
-            find_inode(dir_state, self.inode).map(|file| file.write(offset, bytes))
+        let (inode, bytes) = (self.inode, bytes.to_vec());
+        self.handle.try_write(move |dir_state| {
+            find_inode(dir_state, inode).map(|file| file.write(offset, &bytes))
         })
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.handle.try_sync(|dir_state, succeeds| {
-            let file = find_inode(dir_state, self.inode)?;
+        let inode = self.inode;
+        self.handle.try_sync(move |dir_state, succeeds| {
+            let file = find_inode(dir_state, inode)?;
             if succeeds {
                 file.sync()
             } else {

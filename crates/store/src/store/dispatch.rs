@@ -1,15 +1,17 @@
 //! Delivers requests to a store's writer, and closes the store. The writer runs on its own thread or, in a simulation,
-//! on the caller's thread.
+//! as a task.
 
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 
 use crate::StoreError;
+use crate::disk::Disk;
 use crate::error::IoContext;
 use crate::mutex::lock;
 use crate::row::AppendDone;
 use crate::store::shared::Shared;
-use crate::store::writer::{QueuedRequest, Request, Writer, run_callbacks};
+use crate::store::writer::{QueuedRequest, Request, Writer};
+use crate::store::writer_task::WriterTask;
 
 /// The state that all clones of a `Store` share. Dropping it closes the store.
 pub(crate) struct StoreInner {
@@ -23,17 +25,17 @@ enum WriterMode {
         requests: Mutex<Option<mpsc::Sender<QueuedRequest>>>,
         thread: Mutex<Option<JoinHandle<()>>>,
     },
-    Inline(Mutex<Option<Box<Writer>>>),
+    Task(Arc<WriterTask>),
 }
 
 impl StoreInner {
     pub(crate) fn start(
         writer: Writer,
         shared: Arc<Shared>,
-        inline: bool,
+        disk: &dyn Disk,
     ) -> Result<Self, StoreError> {
-        let mode = if inline {
-            WriterMode::Inline(Mutex::new(Some(Box::new(writer))))
+        let mode = if disk.writes_inline() {
+            WriterMode::Task(WriterTask::start(writer, shared.clone(), disk.scheduler()))
         } else {
             let (sender, receiver) = mpsc::channel();
             let thread = thread::Builder::new()
@@ -48,12 +50,12 @@ impl StoreInner {
         Ok(Self { shared, mode })
     }
 
-    /// Returns whether the writer has its own thread. Otherwise requests are executed inside `send`.
+    /// Returns whether the writer has its own thread. Otherwise requests may be executed inside `send`.
     pub(crate) fn has_thread(&self) -> bool {
         matches!(self.mode, WriterMode::Thread { .. })
     }
 
-    /// Sends a request to the writer. If the store is closed, returns the request's callback with the error.
+    /// Sends a request to the writer. If its thread has exited, returns the request's callback with the error.
     pub(crate) fn send(&self, queued: QueuedRequest) -> Result<(), (AppendDone, StoreError)> {
         let closed = || self.shared.closed_error();
         match &self.mode {
@@ -63,20 +65,8 @@ impl StoreInner {
                     .map_err(|mpsc::SendError(queued)| (queued.done, closed())),
                 None => Err((queued.done, closed())),
             },
-            WriterMode::Inline(writer) => {
-                let mut writer = lock(writer);
-                let Some(active) = writer.as_mut() else {
-                    return Err((queued.done, closed()));
-                };
-                let closing = matches!(queued.request, Request::Close);
-                let completions = active.execute_group(std::iter::once(queued));
-                active.run_maintenance();
-                if closing {
-                    *writer = None;
-                }
-                // Release the lock first, because a callback may call the store.
-                drop(writer);
-                run_callbacks(completions);
+            WriterMode::Task(task) => {
+                task.send(queued);
                 Ok(())
             }
         }
@@ -84,6 +74,9 @@ impl StoreInner {
 
     /// Sends a request and waits for its result, even if the store has failed.
     fn send_and_wait(&self, request: Request) -> Result<(), StoreError> {
+        if let WriterMode::Task(task) = &self.mode {
+            return task.call(request);
+        }
         let (reply, result) = mpsc::sync_channel(1);
         // Sending the result cannot fail, because the receiver waits below.
         let done: AppendDone = Box::new(move |outcome| drop(reply.send(outcome)));

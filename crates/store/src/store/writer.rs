@@ -31,7 +31,7 @@ use crate::store::shared::Shared;
 /// The maximum time from an append until the mark covers it, whether or not more appends follow.
 const MARK_LAG_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of requests that share a sync.
-const GROUP_REQUESTS_MAX: usize = 4096;
+pub(super) const GROUP_REQUESTS_MAX: usize = 4096;
 /// The size at which pending rows are written as a record, even if more appends are waiting.
 const RECORD_BYTES_MAX: usize = 16 << 20;
 /// The history is synced once this much of it is unsynced, because one large sync would delay appends.
@@ -166,10 +166,13 @@ impl Writer {
     /// store has been dropped.
     fn next_request(&mut self, requests: &mpsc::Receiver<QueuedRequest>) -> Option<QueuedRequest> {
         loop {
-            let wait = match self.advance_mark() {
-                _ if !self.obsolete_files.is_empty() => Duration::ZERO,
-                Some(until_mark_due) => until_mark_due,
-                None => return requests.recv().ok(),
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "only a real disk has a writer thread"
+            )]
+            let now = Instant::now();
+            let Some(wait) = self.prepare_to_wait(now) else {
+                return requests.recv().ok();
             };
             match requests.recv_timeout(wait) {
                 Ok(request) => return Some(request),
@@ -179,14 +182,20 @@ impl Writer {
         }
     }
 
+    /// Writes the mark if it is due. Returns the time until the writer has work other than a request, if it has any.
+    pub(super) fn prepare_to_wait(&mut self, now: Instant) -> Option<Duration> {
+        let until_mark_due = self.advance_mark(now);
+        if self.obsolete_files.is_empty() {
+            until_mark_due
+        } else {
+            Some(Duration::ZERO)
+        }
+    }
+
     /// Writes the mark if it is due. Returns the time until it is due, or `None` if it covers the whole log.
-    fn advance_mark(&mut self) -> Option<Duration> {
-        if self.is_mark_behind {
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "only a real disk has a writer thread"
-            )]
-            let now = Instant::now();
+    fn advance_mark(&mut self, now: Instant) -> Option<Duration> {
+        // The mark may cover only synced records.
+        if self.is_mark_behind && !self.log.switches.is_off(Mechanism::LogSync) {
             let due = *self.mark_due.get_or_insert(now + MARK_LAG_MAX);
             if now < due {
                 return Some(due - now);

@@ -5,3 +5,4 @@ mod expected;
 mod history;
 mod real;
 mod released;
+mod slow_syncs;

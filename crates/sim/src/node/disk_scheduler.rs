@@ -1,0 +1,62 @@
+//! Runs the writer of a node's store as a task of the node's process, and times the disk's operations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_runtime::{Blocking, SimulatedDiskLatency, spawn};
+use keyrum_store::{AfterSync, DiskScheduler, WriterStep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// The disk scheduler for one start of a node's process.
+#[derive(Debug)]
+pub(super) struct ProcessDiskScheduler {
+    latency: &'static SimulatedDiskLatency,
+    has_request: Arc<Notify>,
+}
+
+impl ProcessDiskScheduler {
+    pub(super) fn new(latency: &'static SimulatedDiskLatency) -> Arc<Self> {
+        Arc::new(Self {
+            latency,
+            has_request: Arc::default(),
+        })
+    }
+}
+
+impl DiskScheduler for ProcessDiskScheduler {
+    fn spawn_writer(&self, mut step: WriterStep) {
+        let (blocking, has_request) = (Blocking::Slowed(self.latency), self.has_request.clone());
+        spawn(async move {
+            loop {
+                let wait;
+                (wait, step) = blocking
+                    .run(move || (step(Instant::now().into_std()), step))
+                    .await;
+                match wait {
+                    Some(Duration::ZERO) => {}
+                    Some(wait) => timeout(wait, has_request.notified())
+                        .await
+                        .unwrap_or_default(),
+                    None => has_request.notified().await,
+                }
+            }
+        });
+    }
+
+    fn wake_writer(&self) {
+        self.has_request.notify_one();
+    }
+
+    fn delays_syncs(&self) -> bool {
+        self.latency.delays_syncs()
+    }
+
+    fn delay_sync(&self, end: AfterSync) {
+        self.latency.delay_sync(end);
+    }
+
+    fn delay_read(&self) {
+        self.latency.delay_read();
+    }
+}
