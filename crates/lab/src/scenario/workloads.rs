@@ -3,10 +3,12 @@
 //! A *workload* is a group of the lab's built-in clients. A [`WorkloadTable`] holds its settings as the file states
 //! them. Validating the table and filling in the defaults yields a [`workload::Workload`], which the lab runs.
 
+use std::time::Duration;
+
 use keyrum_consensus::ReadMode;
 use serde::Deserialize;
 
-use super::{ExecutionMode, FaultKind, Scenario, Topology};
+use super::{ExecutionMode, FaultKind, Scenario, Topology, some_time};
 use crate::formatting::list;
 use crate::node_choice::NodeSetting;
 use crate::workload::{self, Route, WorkloadKind};
@@ -43,6 +45,10 @@ pub struct WorkloadTable {
     /// The name of the Region that the clients call. Default: the clients are spread over the Regions.
     #[serde(default)]
     pub region: Option<String>,
+    /// The longest pause between two calls of a client, from `"10ms"` to `"10s"`. Default: `"160ms"`, which a
+    /// simulation's seed may lengthen for `sessions` and `families`.
+    #[serde(default, deserialize_with = "some_time")]
+    pub pause: Option<Duration>,
     /// Additional clients that only read the objects that this workload writes.
     #[serde(default)]
     pub readers: Option<ReadersTable>,
@@ -82,6 +88,18 @@ impl WorkloadTable {
             }
         }
         Ok(())
+    }
+
+    /// Returns the shortest and the longest pause between two calls of a client.
+    fn pause_range(
+        &self,
+        (shortest, default): (Duration, Duration),
+    ) -> Result<(Duration, Duration), &'static str> {
+        let longest = self.pause.unwrap_or(default);
+        let is_valid = (shortest..=Duration::from_secs(10)).contains(&longest);
+        is_valid
+            .then_some((shortest, longest))
+            .ok_or("`pause` must be from 10ms to 10s")
     }
 
     /// Validates the table against the topology, and returns the workload with all defaults filled in.
@@ -129,6 +147,12 @@ impl WorkloadTable {
         {
             return Err("each client of this workload has its own keys, so it accepts neither `objects` nor `readers`".to_owned());
         }
+        if kind == WorkloadKind::Identities && readers.is_some() {
+            return Err(
+                "each client of this workload has its own roles, so it does not accept `readers`"
+                    .to_owned(),
+            );
+        }
         if kind == WorkloadKind::Families && self.region.is_some() {
             return Err(
                 "this workload calls every Region, so it does not accept a Region".to_owned(),
@@ -136,6 +160,7 @@ impl WorkloadTable {
         }
         let default = workload::Workload::new(kind);
         Ok(workload::Workload {
+            pause: self.pause_range(default.pause)?,
             clients: self.clients.unwrap_or(default.clients),
             key_count: self.objects.unwrap_or(default.key_count),
             reads: self.reads.or(topology.default_reads()),

@@ -80,6 +80,11 @@ fn extended_every_workload_works_and_is_checked() {
             "families",
             "ReplicateKey UpdatePrimaryRegion RotateKeyOnDemand EnableKeyRotation ScheduleKeyDeletion Decrypt",
         ),
+        (
+            "imports",
+            "ImportKeyMaterial DeleteImportedKeyMaterial RotateKeyOnDemand Encrypt Decrypt",
+        ),
+        ("identities", "ListAliases"),
         ("counters", "ListResourceTags TagResource"),
         ("fresh-keys", "CreateKey Encrypt"),
         ("patient-keys", "CreateKey Encrypt"),
@@ -111,7 +116,8 @@ fn extended_every_workload_works_and_is_checked() {
     let readers = experiment.calls.iter().filter(is_from_reader);
     assert!(readers.count() > 100);
     // The workloads that revoke permissions also see denials.
-    for kind in ["grants", "policy-races"] {
+    assert!(rejected("identities", "ListAliases") > 0, "{counts:?}");
+    for kind in ["grants", "policy-races", "imports"] {
         assert!(rejected(kind, "Encrypt") > 0, "{kind}: {counts:?}");
     }
 

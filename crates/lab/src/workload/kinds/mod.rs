@@ -5,6 +5,8 @@ pub(crate) mod counters;
 pub(crate) mod families;
 pub(crate) mod fresh_keys;
 pub(crate) mod grants;
+pub(crate) mod identities;
+pub(crate) mod imports;
 pub(crate) mod key_lifecycle;
 pub(crate) mod key_stores;
 pub(crate) mod lists;
