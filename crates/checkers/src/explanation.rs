@@ -1,18 +1,28 @@
 //! Puts a stale or impossible response into one plain sentence, such as "Node 1 decrypted at 4.2 s as if the key had not
-//! been disabled at 3.9 s; it had been cut off from its quorum since 3.0 s."
+//! been disabled at 3.9 s; it had been cut off from its quorum since 3.0 s." The observed and the allowed values follow.
 
 use keyrum_types::Operation::*;
 
 use crate::experiment::{Call, Experiment, FaultWindow, Outcome};
+use crate::mismatch::Mismatch;
 
 /// Explains why the call `offender` contradicts the other calls of a counterexample.
-pub(super) fn sentence(experiment: &Experiment, calls: &[usize], offender: usize) -> String {
+pub(super) fn sentence(
+    experiment: &Experiment,
+    calls: &[usize],
+    offender: usize,
+    mismatch: Option<Mismatch>,
+) -> String {
     let call = &experiment.calls[offender];
     let others = calls.iter().filter(|number| **number != offender);
     let others = others.map(|number| &experiment.calls[*number]);
     let earlier =
         others.filter(|other| other.outcome.is_definite() && other.end_us < Some(call.start_us));
-    let latest = earlier.max_by_key(|other| other.end_us);
+    // Missing an earlier call explains only a value that was once valid.
+    let is_stale = mismatch.as_ref().is_none_or(|mismatch| mismatch.is_stale);
+    let latest = earlier
+        .max_by_key(|other| other.end_us)
+        .filter(|_| is_stale);
     let end = |call: &Call| call.end_us.unwrap_or(call.start_us);
     // Show as many digits as it takes to tell the two times apart.
     let is_distinct = |digits: &usize| {
@@ -39,7 +49,10 @@ pub(super) fn sentence(experiment: &Experiment, calls: &[usize], offender: usize
     };
     let (action, at) = (action(call), seconds(end(call), digits));
     let cause = cause(&experiment.faults, call, digits).unwrap_or_default();
-    format!("{server} {action} at {at} {contradiction}{cause}.")
+    let values = mismatch
+        .map(|mismatch| format!(" {mismatch}"))
+        .unwrap_or_default();
+    format!("{server} {action} at {at} {contradiction}{cause}.{values}")
 }
 
 fn seconds(at_us: u64, digits: usize) -> String {

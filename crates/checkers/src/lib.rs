@@ -26,6 +26,7 @@ mod finding;
 pub mod formatting;
 mod key_policy;
 mod listings;
+mod mismatch;
 mod model;
 mod run;
 mod search;
@@ -348,8 +349,10 @@ impl ResultBuilder {
         message: impl fmt::Display,
         calls: Vec<usize>,
         offender: Option<usize>,
+        mismatch: Option<mismatch::Mismatch>,
     ) {
-        let sentence = offender.map(|offender| explanation::sentence(experiment, &calls, offender));
+        let sentence =
+            offender.map(|offender| explanation::sentence(experiment, &calls, offender, mismatch));
         match sentence {
             Some(sentence) => self.report_violation(format_args!("{sentence} ({message})"), calls),
             None => self.report_violation(message, calls),

@@ -192,7 +192,7 @@ pub(super) fn truncate_at_first_violation(
 
 /// Returns a history as it was known at a time. Writes that had not ended become pending, and reads that had not ended
 /// are dropped.
-fn truncate_at(history: &[SearchEntry], moment: u64) -> Vec<SearchEntry> {
+pub(super) fn truncate_at(history: &[SearchEntry], moment: u64) -> Vec<SearchEntry> {
     let begun = history.iter().filter(|entry| {
         let called = entry.session.map_or(entry.start, |(_, called)| called);
         called <= moment

@@ -17,6 +17,7 @@ use super::linearizability::{check_objects, real_time_entry};
 use crate::experiment::{Call, CheckResult, Outcome};
 use crate::formatting::count;
 use crate::key_policy::{self, Caller, Decision, Match};
+use crate::mismatch::Mismatch;
 use crate::model::call_fields::{account_of_name, is_dry_run, is_partial_dry_run, string_field};
 use crate::model::grants::{action_on_key, is_denial};
 use crate::model::{ObjectId, Property, is_weak};
@@ -81,7 +82,14 @@ pub(crate) fn check(history: &History<'_>) -> CheckResult {
             Authorization::Stale { message, changes } => {
                 builder.checked(1);
                 let evidence = changes.iter().chain([number]).copied().collect();
-                builder.report_stale_call(history, message, evidence, Some(*number));
+                let mismatch = Mismatch::of_authorization(&calls[*number]);
+                builder.report_stale_call(
+                    history,
+                    message,
+                    evidence,
+                    Some(*number),
+                    Some(mismatch),
+                );
             }
             Authorization::Unchecked => {}
         }

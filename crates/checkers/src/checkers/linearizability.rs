@@ -6,8 +6,10 @@
 //! - `linearizable-all` checks all reads as if they were guaranteed to be linearizable.
 //! - `durable` checks only the writes, and the reads that start after the last acknowledged write.
 
+use super::primary_order;
 use crate::experiment::{Call, CheckResult, Experiment};
 use crate::formatting::count;
+use crate::mismatch::Mismatch;
 use crate::model::{Object, ObjectOp};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;
@@ -45,6 +47,7 @@ pub(crate) fn check_linearizable(history: &History<'_>) -> CheckResult {
             .map(|op| real_time_entry(op, &history.calls))
             .collect()
     });
+    primary_order::check(&mut builder, history, |op| !op.is_weak);
     builder.add_remark(history.model().summary());
     builder.finish()
 }
@@ -57,6 +60,7 @@ pub(crate) fn check_linearizable_all(history: &History<'_>) -> CheckResult {
             .map(|op| real_time_entry(op, &history.calls))
             .collect()
     });
+    primary_order::check(&mut builder, history, |_| true);
     builder.add_remark(history.model().summary());
     builder.finish()
 }
@@ -127,7 +131,10 @@ pub(crate) fn check_objects(
         };
         let message = describe_violation(object, &counterexample.entries, history);
         let calls = call_numbers(&counterexample.entries);
-        builder.report_stale_call(history, message, calls, counterexample.offender);
+        let offender = counterexample.offender;
+        let mismatch =
+            offender.and_then(|call| Mismatch::of(history.model(), object, &entries, call));
+        builder.report_stale_call(history, message, calls, offender, mismatch);
     }
 }
 

@@ -23,6 +23,7 @@ use keyrum_types::Operation;
 use super::linearizability::{call_numbers, real_time_entry};
 use crate::experiment::{Call, CheckResult, Experiment, FaultWindow};
 use crate::formatting::count;
+use crate::mismatch::Mismatch;
 use crate::model::{ObjectHistory, ObjectOp};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;
@@ -291,7 +292,10 @@ fn check_objects(
                 let counterexample = minimal_counterexample(spec, required);
                 let calls = call_numbers(&counterexample.entries);
                 let message = format!("{object}: {}", describe_violation(&calls, experiment));
-                builder.report_stale_call(experiment, message, calls, counterexample.offender);
+                let offender = counterexample.offender;
+                let mismatch =
+                    offender.and_then(|call| Mismatch::of(model, object, required, call));
+                builder.report_stale_call(experiment, message, calls, offender, mismatch);
             }
         }
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::authorization_order::Authorization;
 use super::linearizability::{call_numbers, real_time_entry};
 use crate::experiment::{Call, CheckResult, Experiment};
+use crate::mismatch::Mismatch;
 use crate::model::{ObjectOp, is_weak};
 use crate::search::{SearchEntry, SearchResult};
 use crate::shrink::minimal_counterexample;
@@ -77,7 +78,8 @@ fn find_stale(
             .or_insert(changed_us.map_or(0, |us| calls[call].start_us - us));
         reads.insert(call);
         let evidence = changes.iter().copied().chain([call]).collect();
-        builder.report_stale_call(experiment, message, evidence, Some(call));
+        let mismatch = Mismatch::of_authorization(&calls[call]);
+        builder.report_stale_call(experiment, message, evidence, Some(call), Some(mismatch));
     }
     if !reads.is_empty() {
         let longest = match stale_ages.values().copied().max().unwrap_or(0) {
@@ -151,7 +153,8 @@ fn find_stale_values(
                 let mut entries = strong.clone();
                 entries.push(read);
                 let evidence = call_numbers(&minimal_counterexample(spec, &entries).entries);
-                builder.report_stale_call(experiment, message, evidence, Some(number));
+                let mismatch = Mismatch::of(experiment.model(), object, &entries, number);
+                builder.report_stale_call(experiment, message, evidence, Some(number), mismatch);
             } else {
                 builder.report_violation(message, vec![number]);
             }

@@ -377,7 +377,7 @@ fn a_violation_begins_with_a_plain_sentence() {
     assert_eq!(
         sentence,
         "Node 1 decrypted at 4.2 s as if the key had not been disabled at 3.9 s; it had been cut off from its quorum \
-         since 3.0 s."
+         since 3.0 s. Observed: Enabled or Updating; allowed: Disabled."
     );
 }
 

@@ -201,6 +201,20 @@ impl Comparison {
         entry.expect("every comparison has a sign").0
     }
 
+    /// Describes the values that satisfy the comparison with `operand`.
+    pub(super) fn describe_allowed(self, operand: &str) -> String {
+        let words = match self {
+            Self::Equal => "",
+            Self::Unequal => "anything but ",
+            Self::Less => "less than ",
+            Self::AtMost => "at most ",
+            Self::Greater => "more than ",
+            Self::AtLeast => "at least ",
+            Self::Contains => "a value that contains ",
+        };
+        format!("{words}{operand}")
+    }
+
     /// Parses the value that a member is compared with. Fails if the member's type does not support this comparison.
     pub(super) fn parse_operand(
         self,

@@ -2,7 +2,8 @@
 //! keys is a member of the family.
 //!
 //! At every instant, a family has at most one primary, and no usable member lacks key material that another usable
-//! member uses. Once all messages are delivered, all members agree on the shared properties.
+//! member uses. Once all messages are delivered, all members agree on the shared properties. A member never goes back
+//! to an older record of them.
 //!
 //! The check inspects a cut: for each Region, the most advanced state that any of its nodes has had up to one common
 //! instant. A message is sent only after some node has applied the entry that sends it, so a cut never contains the
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use keyrum_state::{Key, KeyRef, State, Transition};
+use keyrum_state::{Key, KeyRef, Stamp, State, Transition};
 use keyrum_types::{AccountId, KeyId, KeyState, MultiRegionRole, Region};
 
 use super::Finding;
@@ -84,6 +85,45 @@ pub fn check_cut(members: &Members<'_>) -> Result<(), Finding> {
         }
     }
     Ok(())
+}
+
+/// Checks that no member has gone back in its primaries' order since the Region's state was `before`. `members` are
+/// those of a later cut.
+pub fn check_order(before: &State, members: &Members<'_>) -> Result<(), Finding> {
+    let region = before.region();
+    for (state, key) in members
+        .values()
+        .flatten()
+        .filter(|(state, _)| state.region() == region)
+    {
+        let key_ref = key.reference();
+        if let (Some(old), Some(new)) = (before.family(key_ref), state.family(key_ref))
+            && old.incarnation == new.incarnation
+            && new.stamp < old.stamp
+            && let Some(old_key) = before.key(key_ref)
+        {
+            let changes = SharedProperties::of(state, key)
+                .differences(&SharedProperties::of(before, old_key));
+            let changes =
+                changes.map(|(name, new, old)| format!("; {name}: {new} instead of {old}"));
+            return violation(format_args!(
+                "multi-Region key {} in {region} went back from {} to {}{}",
+                key.id,
+                describe_stamp(old.stamp),
+                describe_stamp(new.stamp),
+                String::from_iter(changes)
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn describe_stamp(stamp: Stamp) -> String {
+    format!(
+        "update {} of epoch {}",
+        stamp.version,
+        stamp.primary_number()
+    )
 }
 
 /// Describes the stage of an unfinished change of primary Region, or returns `None` if there is none.
@@ -164,10 +204,12 @@ fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(),
             None => first = Some((region, shared)),
             Some((_, same)) if *same == shared => {}
             Some((other, different)) => {
+                let differences = different.differences(&shared).map(|(name, there, here)| {
+                    format!("; {name}: {there} in {other}, but {here} in {region}")
+                });
                 return violation(format_args!(
-                    "the shared properties of multi-Region key {id} differ between {other} and {region}: {}. The values are \
-                     {different:?} and {shared:?}",
-                    list(different.differences(&shared))
+                    "the shared properties of multi-Region key {id} differ between {other} and {region}{}",
+                    String::from_iter(differences)
                 ));
             }
         }
@@ -176,12 +218,12 @@ fn check_members_agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(),
 }
 
 /// The shared properties of a family, as one member stores them.
-#[derive(Debug, PartialEq)]
+#[derive(PartialEq)]
 struct SharedProperties {
     primary: Option<Region>,
     /// The Regions that have a member, each with a version number (stamp) that distinguishes the member from earlier,
     /// deleted replicas in that Region.
-    roster: BTreeMap<Region, keyrum_state::Stamp>,
+    roster: BTreeMap<Region, Stamp>,
     materials: Vec<keyrum_types::MaterialId>,
     automatic_rotation: Option<keyrum_state::AutomaticRotation>,
     on_demand_count: u8,
@@ -190,22 +232,53 @@ struct SharedProperties {
 }
 
 impl SharedProperties {
-    /// Returns the names of the properties in which two members differ.
-    fn differences(&self, other: &Self) -> impl Iterator<Item = &'static str> {
-        let history = |of: &Self| (of.on_demand_count, of.rotations.clone());
-        let properties = [
-            ("primary Region", self.primary != other.primary),
-            ("replicas", self.roster != other.roster),
-            ("key material", self.materials != other.materials),
+    /// Returns each property in which two members differ: its name, its value here, and its value in `other`.
+    fn differences(
+        &self,
+        other: &Self,
+    ) -> impl Iterator<Item = (&'static str, String, String)> + use<> {
+        let pairs = self.describe().into_iter().zip(other.describe());
+        pairs
+            .filter(|(own, other)| own != other)
+            .map(|((name, own), (_, other))| (name, own, other))
+    }
+
+    /// Returns the name and the value of each property.
+    fn describe(&self) -> [(&'static str, String); 7] {
+        let automatic = self.automatic_rotation.as_ref();
+        let members = self
+            .roster
+            .iter()
+            .map(|(region, added)| format!("{region} since {}", describe_stamp(*added)));
+        let rotations = self
+            .rotations
+            .iter()
+            .map(|done| format!("{} to {} at {} ms", done.kind, done.material, done.at.0));
+        [
             (
-                "rotation schedule",
-                self.automatic_rotation != other.automatic_rotation,
+                "rotation period",
+                list(automatic.map(|rotation| format!("{} days", rotation.period.days()))),
             ),
-            ("past rotations", history(self) != history(other)),
-        ];
-        properties
-            .into_iter()
-            .filter_map(|(name, differs)| differs.then_some(name))
+            ("primary Region", list(&self.primary)),
+            ("on-demand rotations", self.on_demand_count.to_string()),
+            ("members", list(members)),
+            (
+                "next rotation",
+                list(automatic.map(|rotation| format!("at {} ms", rotation.next.0))),
+            ),
+            ("key material", list(&self.materials)),
+            ("past rotations", list(rotations)),
+        ]
+        .map(|(name, value)| {
+            (
+                name,
+                if value.is_empty() {
+                    "none".to_owned()
+                } else {
+                    value
+                },
+            )
+        })
     }
 
     fn of(state: &State, key: &Key) -> Self {

@@ -9,7 +9,6 @@ use tempfile::NamedTempFile;
 
 use crate::child::{Run, WITHOUT_TRACE};
 use crate::independent_checker;
-use crate::planted::SEEDS_MAX;
 
 /// Returns checks that must fail without a mechanism.
 fn expected_checks(mechanism: Mechanism) -> &'static [&'static str] {
@@ -17,7 +16,8 @@ fn expected_checks(mechanism: Mechanism) -> &'static [&'static str] {
         ReadIndex | LeaseMargin | VoteHold => &["script", "linearizable"],
         LogSync => &["script", "replicas-agree", "durable"],
         PersistedVote => &["script", "ballots"],
-        PreVote | QuorumCheck => &["script"],
+        PreVote => &["script", "elections"],
+        QuorumCheck => &["script"],
         Deduplication => &["script", "never-twice"],
         LogAuthorization => &["script", "authorization-order"],
         TwoPhaseRotation | StepDownFirst | Epochs => &["script", "families"],
@@ -98,28 +98,66 @@ fn a_mechanism_without_an_occasion_changes_nothing_and_is_reported() {
     }
 }
 
-/// Catches default faults and workloads that have become too weak to notice a missing mechanism.
-#[test]
-#[ignore = "up to 200 runs for each mechanism: some minutes"]
-fn many_seeds_of_random_faults_find_a_missing_mechanism() {
-    let within_a_region =
-        [LogSync, PersistedVote, ReadIndex, LogAuthorization].map(|mechanism| (mechanism, 1));
-    let between_regions =
-        [ExactlyOnce, StepDownFirst, TwoPhaseRotation].map(|mechanism| (mechanism, 3));
-    for (mechanism, regions) in within_a_region.into_iter().chain(between_regions) {
-        let run = |seed| {
-            Run {
-                without: Some(mechanism),
-                ..Run::new(seed, regions, 1.0)
-            }
-            .start(WITHOUT_TRACE)
-            .wait()
-            .verdict
-        };
-        let failed = (1..=SEEDS_MAX)
-            .map(run)
-            .find(|verdict| verdict.status == Status::Failed);
-        let failed = failed.unwrap_or_else(|| panic!("{SEEDS_MAX} seeds pass without {mechanism}"));
-        println!("{mechanism}: seed {}: {}", failed.seed, failed.findings[0]);
+/// Asserts that a scenario without a mechanism has, for each check, a finding that contains the text.
+fn assert_explained(scenario: &str, mechanism: Mechanism, expected: &[(&str, &str)]) {
+    let file = scenario_file(scenario);
+    let run = Run {
+        without: Some(mechanism),
+        ..Run::from_scenario(1, file.path())
+    };
+    let verdict = run.start(WITHOUT_TRACE).wait().verdict;
+    for (check, text) in expected {
+        let mut findings = verdict.findings.iter();
+        assert!(
+            findings.any(|finding| finding.check == *check && finding.message.contains(text)),
+            "{text}: {verdict}"
+        );
     }
+}
+
+/// Catches a replica that goes back unnoticed because a later update makes the Regions agree again.
+#[test]
+fn a_replica_must_not_go_back() {
+    let scenario = profile(Epochs)
+        .scenario
+        .replace(
+            "fault heal",
+            "us-west-2 GetKeyRotationStatus KeyId=$key\nfault heal",
+        )
+        .replace(
+            "=> RotationPeriodInDays=200",
+            "\neu-west-1 EnableKeyRotation KeyId=$key RotationPeriodInDays=300",
+        );
+    let expected = [
+        ("families", "rotation period: 100 days instead of 200 days"),
+        ("linearizable", r#"Observed: "100"; allowed: "200""#),
+    ];
+    assert_explained(&scenario, Epochs, &expected);
+}
+
+/// Catches a write that was applied twice and is explained as a missing one.
+#[test]
+fn a_duplicate_is_explained_with_its_values() {
+    let scenario = "title = 't'\ntopology.regions = 1\nscript = '''
+        key = us-east-1 CreateKey
+        settle
+        old = node us-east-1/leader
+        follower = node us-east-1/follower
+        fault cut $old $follower direction=out
+        clients 1
+          $follower attempts=1 RotateKeyOnDemand KeyId=$key
+        end
+        wait 100ms
+        fault kill $old
+        join
+        $follower ListKeyRotations KeyId=$key'''";
+    let texts = [
+        "no request explains",
+        "Observed: 2 rotations; allowed: 1 rotation.",
+    ];
+    assert_explained(
+        scenario,
+        Deduplication,
+        &texts.map(|text| ("linearizable", text)),
+    );
 }

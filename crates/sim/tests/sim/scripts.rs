@@ -90,7 +90,7 @@ fn a_wrong_expectation_fails_with_its_line() {
             "within 1s: us-east-1 DescribeKey KeyId=$key => Enabled=false",
             "after 1s, expected Enabled=false, but got Enabled=true",
         ),
-        ("expect count key ok > 1", "1 > 1 is false"),
+        ("expect count key ok > 1", "expected more than 1, but got 1"),
         ("inspect nodes", "6 nodes run"),
     ] {
         let options = with_script(&format!("{start}\n{line}\nus-east-1 ListKeys"));

@@ -259,8 +259,8 @@ impl<'s> ScriptClient<'s> {
         if comparison.holds(&actual, &expected) {
             return Ok(actual_text);
         }
-        let sign = comparison.sign();
-        let message = format!("{actual_text} {sign} {expected_text} is false");
+        let allowed = comparison.describe_allowed(&expected_text);
+        let message = format!("expected {allowed}, but got {actual_text}");
         Err(LineError::Mismatch(message, Vec::new()))
     }
 
