@@ -9,22 +9,46 @@ use keyrum_tests::keyrum;
 
 use crate::lab::run::run_scenario;
 
-/// The largest accepted difference in availability, in percentage points. The tolerances are wide because elections are
-/// random and the endpoint polls the nodes only once a second.
-const AVAILABILITY_TOLERANCE_POINTS: f64 = 25.0;
-/// The largest accepted difference in the length of the longest outage.
+/// The largest accepted difference between the median availabilities, in percentage points.
+const AVAILABILITY_TOLERANCE_POINTS: f64 = 10.0;
+/// The largest accepted difference between the median lengths of the longest outage.
 const OUTAGE_TOLERANCE_MS: f64 = 2_500.0;
 
-/// The number of simulations of each fault. A seed decides how many writes wait for a partitioned leader, which moves
-/// the availability by more than the tolerance, so the real run is compared with the nearest simulation.
-const SEEDS: u64 = 5;
+/// The number of clients. One whose write reaches a partitioned leader waits for a third of the run, so with a few
+/// clients, chance would decide the availability.
+const CLIENTS: usize = 24;
+/// The number of runs of each fault in a simulation, and on real processes.
+const SIMULATIONS: u64 = 5;
+const REAL_RUNS: u64 = 3;
+
+/// What clients saw, as medians over several runs.
+struct Medians {
+    availability_percent: f64,
+    outage_ms: f64,
+}
+
+impl Medians {
+    fn of(runs: impl Iterator<Item = Experiment>) -> Self {
+        let runs = Vec::from_iter(runs.map(|run| Measurements::of(&run).0));
+        let median = |metric: &str| {
+            let mut values = Vec::from_iter(runs.iter().map(|run| run[metric]));
+            values.sort_by(f64::total_cmp);
+            values[values.len() / 2]
+        };
+        Self {
+            availability_percent: median("availability_percent"),
+            outage_ms: median("longest_outage_ms"),
+        }
+    }
+}
 
 /// Returns a scenario with one fault of this kind on the first Region's leader, for 5 of 12 seconds.
 fn scenario(kind: FaultKind) -> String {
-    let (regions, workload) = match kind.component() {
-        Component::Courier => (2, "primary-moves"),
-        Component::KeyStores => (1, "key-stores"),
-        _ => (1, "counters"),
+    // An account has few key stores, and each client needs its own.
+    let (regions, workload, clients) = match kind.component() {
+        Component::Courier => (2, "primary-moves", CLIENTS),
+        Component::KeyStores => (1, "key-stores", 4),
+        _ => (1, "counters", CLIENTS),
     };
     let nodes = if kind == FaultKind::Ring { 5 } else { 3 };
     let settings = kind.settings().iter().filter_map(|setting| {
@@ -43,7 +67,7 @@ fn scenario(kind: FaultKind) -> String {
     });
     format!(
         "title = 't'\nminutes = 0.2\n[topology]\nregions = {regions}\nnodes = {nodes}\n\
-         [[workload]]\nkind = '{workload}'\nclients = 4\n[[fault]]\nkind = '{kind}'\nat = '3s'\n{}",
+         [[workload]]\nkind = '{workload}'\nclients = {clients}\n[[fault]]\nkind = '{kind}'\nat = '3s'\n{}",
         settings.collect::<String>()
     )
 }
@@ -54,7 +78,14 @@ fn simulate(text: &str, seed: u64) -> Experiment {
     std::fs::write(&file, text).unwrap();
     let mut command = Command::new(keyrum());
     command
-        .args(["lab", "sim", "--seed", &seed.to_string(), "--scenario"])
+        .args([
+            "lab",
+            "sim",
+            "--measure",
+            "--seed",
+            &seed.to_string(),
+            "--scenario",
+        ])
         .arg(file)
         .arg("--history")
         .arg(&history);
@@ -64,16 +95,19 @@ fn simulate(text: &str, seed: u64) -> Experiment {
 }
 
 /// Catches a simulated fault that affects clients differently than the real fault does. Prints the comparison that
-/// `docs/guides/lab.md` summarizes.
+/// `docs/guides/lab.md` summarizes. `KEYRUM_LAB_KINDS` selects some kinds, separated by spaces.
 #[test]
-#[ignore = "about ten minutes: part of make test-long"]
+#[ignore = "about half an hour: part of make test-long"]
 fn a_simulation_predicts_real_processes() {
     let modes = [
         ExecutionMode::Simulation,
         ExecutionMode::Processes { power_loss: false },
     ];
     let (mut compared, mut differing) = (0, Vec::new());
-    for kind in FaultKind::ALL {
+    let selection = std::env::var("KEYRUM_LAB_KINDS").unwrap_or_default();
+    let selected = Vec::from_iter(selection.split_whitespace());
+    let is_selected = |kind: &FaultKind| selected.is_empty() || selected.contains(&kind.name());
+    for kind in FaultKind::ALL.into_iter().filter(is_selected) {
         let text = scenario(kind);
         if modes
             .iter()
@@ -81,37 +115,27 @@ fn a_simulation_predicts_real_processes() {
         {
             continue;
         }
-        let measure = |experiment: Experiment| {
-            let measured = Measurements::of(&experiment).0;
-            (
-                measured["availability_percent"],
-                measured["longest_outage_ms"],
-            )
-        };
-        let real = measure(run_scenario(&text, &[]).1);
-        let distance = |simulated: &(f64, f64)| (simulated.0 - real.0).abs();
-        let simulations = (1..=SEEDS).map(|seed| measure(simulate(&text, seed)));
-        let simulated = simulations
-            .min_by(|one, other| distance(one).total_cmp(&distance(other)))
-            .unwrap();
-        let (simulated_availability, simulated_outage_ms) = simulated;
-        let (real_availability, real_outage_ms) = real;
+        let real = Medians::of(
+            (1..=REAL_RUNS).map(|seed| run_scenario(&text, &["--seed", &seed.to_string()]).1),
+        );
+        let simulated = Medians::of((1..=SIMULATIONS).map(|seed| simulate(&text, seed)));
         println!(
-            "| `{kind}` | {:.0} % | {:.0} % | {:.1} s | {:.1} s |",
-            simulated_availability,
-            real_availability,
-            simulated_outage_ms / 1e3,
-            real_outage_ms / 1e3
+            "| `{kind}` | {:.0}%, {:.0}% | {:.1} s, {:.1} s |",
+            simulated.availability_percent,
+            real.availability_percent,
+            simulated.outage_ms / 1e3,
+            real.outage_ms / 1e3
         );
         compared += 1;
-        if (simulated_availability - real_availability).abs() > AVAILABILITY_TOLERANCE_POINTS
-            || (simulated_outage_ms - real_outage_ms).abs() > OUTAGE_TOLERANCE_MS
+        if (simulated.availability_percent - real.availability_percent).abs()
+            > AVAILABILITY_TOLERANCE_POINTS
+            || (simulated.outage_ms - real.outage_ms).abs() > OUTAGE_TOLERANCE_MS
         {
             differing.push(kind);
         }
     }
     assert!(
-        compared > 30 && differing.is_empty(),
+        (compared > 30 || compared == selected.len().max(1)) && differing.is_empty(),
         "{compared} kinds; these differ: {differing:?}"
     );
 }

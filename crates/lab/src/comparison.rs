@@ -177,17 +177,10 @@ impl Comparison {
         ))
     }
 
-    /// Returns the mechanism's cost, with the figures of both runs if they measured it.
-    pub(crate) fn cost(&self) -> String {
-        let Profile {
-            cost, cost_metric, ..
-        } = self.profile();
-        let Some(metric) = METRICS
-            .iter()
-            .find(|metric| Some(metric.name) == *cost_metric)
-        else {
-            return (*cost).to_owned();
-        };
+    /// Returns the figures of both runs for the mechanism's cost, if they measured it.
+    pub(crate) fn measured_cost(&self) -> Option<String> {
+        let name = self.profile().cost_metric?;
+        let metric = METRICS.iter().find(|metric| metric.name == name)?;
         let measure = |(_, run)| Measurements::of(run).0.get(metric.name).copied();
         let format = |value: Option<f64>| {
             value.map_or("none".to_owned(), |value| {
@@ -195,13 +188,13 @@ impl Comparison {
             })
         };
         match self.runs().map(measure) {
-            [None, None] => (*cost).to_owned(),
-            [with, without] => format!(
-                "{cost} Measured {}: {} with, {} without.",
+            [None, None] => None,
+            [with, without] => Some(format!(
+                "Measured {}: {} with, {} without.",
                 metric.label,
                 format(with),
                 format(without)
-            ),
+            )),
         }
     }
 
@@ -299,9 +292,16 @@ pub(crate) fn first_sentence(finding: &Finding) -> String {
     truncate(sentence, SENTENCE_CHARS_MAX)
 }
 
+/// Returns the sentence of a finding that states the observed and the allowed values, if it has one.
+fn observed_and_allowed(finding: &Finding) -> Option<&str> {
+    let rest = &finding.message[finding.message.find("Observed: ")?..];
+    Some(&rest[..=rest.rfind(". (")?])
+}
+
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {}", self.mechanism, self.profile().rule)?;
+        writeln!(f, "background: {}", self.profile().cost)?;
         writeln!(
             f,
             "scenario: {}, seed {}",
@@ -312,6 +312,9 @@ impl fmt::Display for Comparison {
             writeln!(f, "  {word} it: {}", run.conclusion().status)?;
             for reason in main_reasons(run) {
                 writeln!(f, "    {}: {}", reason.check, first_sentence(&reason))?;
+                if let Some(values) = observed_and_allowed(&reason) {
+                    writeln!(f, "      {values}")?;
+                }
             }
         }
         if let Some(divergence) = self.describe_divergence() {
@@ -324,7 +327,8 @@ impl fmt::Display for Comparison {
         self.caveats()
             .iter()
             .try_for_each(|caveat| writeln!(f, "{caveat}"))?;
-        writeln!(f, "Cost: {}", self.cost())
+        self.measured_cost()
+            .map_or(Ok(()), |cost| writeln!(f, "Cost: {cost}"))
     }
 }
 

@@ -7,6 +7,7 @@
 //! primary and no member is `Creating` or `Updating`.
 
 mod impact;
+mod metrics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,139 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::experiment::{Call, Experiment, LeaderObservation, MemberObservation, is_write};
 
 pub use impact::{FaultImpact, impact_table, impacts};
-
-/// The definition of one metric.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Metric {
-    /// The name in JSON and CSV files.
-    pub name: &'static str,
-    /// The name in tables and plots.
-    pub label: &'static str,
-    /// `%`, `ms`, or empty for a count.
-    pub unit: &'static str,
-    /// A sentence that defines the metric.
-    pub description: &'static str,
-}
-
-const fn metric(
-    name: &'static str,
-    label: &'static str,
-    unit: &'static str,
-    description: &'static str,
-) -> Metric {
-    Metric {
-        name,
-        label,
-        unit,
-        description,
-    }
-}
-
-/// All metrics, in the order in which they are shown.
-pub const METRICS: [Metric; 17] = [
-    metric(
-        "availability_percent",
-        "availability",
-        "%",
-        "The share of the clients' time that was spent on calls that KMS executed or rejected within one second.",
-    ),
-    metric(
-        "read_availability_percent",
-        "read availability",
-        "%",
-        "The same, for reads and cryptographic calls only.",
-    ),
-    metric(
-        "p50_ms",
-        "p50",
-        "ms",
-        "The median latency of the calls that KMS executed or rejected.",
-    ),
-    metric(
-        "p99_ms",
-        "p99",
-        "ms",
-        "The 99th percentile of that latency.",
-    ),
-    metric(
-        "read_p50_ms",
-        "read p50",
-        "ms",
-        "The median latency of the reads and cryptographic calls among them.",
-    ),
-    metric(
-        "failover_ms",
-        "failover",
-        "ms",
-        "The mean time from the start of a fault to the first new leader that the Region elects during it.",
-    ),
-    metric(
-        "leader_changes",
-        "leader changes",
-        "",
-        "The number of elections after each Region's first one.",
-    ),
-    metric(
-        "stale_reads_percent",
-        "stale reads",
-        "%",
-        "The share of reads that missed a write that had completed before they started.",
-    ),
-    metric(
-        "stale_age_ms",
-        "stale age",
-        "ms",
-        "The median time from the completion of the missed write to the start of a stale read.",
-    ),
-    metric(
-        "convergence_ms",
-        "convergence",
-        "ms",
-        "The mean time for which a multi-Region key had a member in the state Creating or Updating, or no primary.",
-    ),
-    metric(
-        "no_primary_ms",
-        "no primary",
-        "ms",
-        "The mean time from one Region's stepping down as the primary to the next Region's stepping up.",
-    ),
-    metric(
-        "longest_outage_ms",
-        "longest outage",
-        "ms",
-        "The longest time for which a Region served no write, or no read, although clients were trying.",
-    ),
-    metric(
-        "max_ms",
-        "max",
-        "ms",
-        "The highest latency of a call that KMS executed or rejected.",
-    ),
-    metric(
-        "failover_max_ms",
-        "longest failover",
-        "ms",
-        "The longest failover.",
-    ),
-    metric(
-        "stale_age_max_ms",
-        "oldest stale read",
-        "ms",
-        "The highest stale age.",
-    ),
-    metric(
-        "convergence_max_ms",
-        "longest convergence",
-        "ms",
-        "The longest convergence.",
-    ),
-    metric(
-        "no_primary_max_ms",
-        "longest no primary",
-        "ms",
-        "The longest time for which a multi-Region key had no primary.",
-    ),
-];
+pub use metrics::{METRICS, Metric};
 
 /// The longest pause between two calls of a client that counts towards the time of the first call. It covers the pauses
 /// of the built-in clients.
@@ -184,10 +53,6 @@ impl Measurements {
         let served_reads = latencies(&reads).len();
         let stale_ages = stale_read_ages(experiment).filter(|_| served_reads > 0);
         let elections = elections(experiment);
-        let percentile_ms = |mut values: Vec<u64>, percent| {
-            values.sort_unstable();
-            percentile(&values, percent).map(|us| us as f64 / 1e3)
-        };
         let failovers: Vec<u64> = failovers(experiment, &elections)
             .into_values()
             .map(|(_, us)| us)
@@ -195,6 +60,11 @@ impl Measurements {
         let lengths = |periods: Vec<Period>| Vec::from_iter(periods.iter().map(Period::length_us));
         let convergences = lengths(periods_violating(experiment, is_settled));
         let no_primary_durations = lengths(periods_violating(experiment, has_primary));
+        let [creating, updating] = ["Creating", "Updating"].map(|state| {
+            lengths(periods_violating(experiment, |members| {
+                !has_state(members, state)
+            }))
+        });
         let regions = BTreeSet::from_iter(calls.iter().map(|call| call.region));
         let outages = regions
             .into_iter()
@@ -207,7 +77,7 @@ impl Measurements {
         let stale_ages = stale_ages.unwrap_or_default();
         let max_ms = |values: Vec<u64>| percentile_ms(values, 100);
         // The values are in the order of `METRICS`.
-        let values = [
+        let values: [_; METRICS.len()] = [
             availability(&calls),
             availability(&reads),
             percentile_ms(latencies(&calls), 50),
@@ -224,7 +94,13 @@ impl Measurements {
             max_ms(failovers),
             max_ms(stale_ages),
             max_ms(convergences),
-            max_ms(no_primary_durations),
+            max_ms(no_primary_durations.clone()),
+            percentile_ms(creating.clone(), 50),
+            percentile_ms(creating, 99),
+            percentile_ms(updating.clone(), 50),
+            percentile_ms(updating, 99),
+            percentile_ms(no_primary_durations.clone(), 50),
+            percentile_ms(no_primary_durations, 99),
         ];
         let metric_values = METRICS.iter().zip(values);
         Self(
@@ -262,6 +138,11 @@ pub fn format_rounded(value: f64) -> String {
 pub(crate) fn percentile<T: Copy>(sorted: &[T], percent: usize) -> Option<T> {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted.get(rank.saturating_sub(1)).copied()
+}
+
+fn percentile_ms(mut durations_us: Vec<u64>, percent: usize) -> Option<f64> {
+    durations_us.sort_unstable();
+    percentile(&durations_us, percent).map(|us| us as f64 / 1e3)
 }
 
 fn mean_ms(durations_us: &[u64]) -> Option<f64> {
@@ -480,10 +361,13 @@ fn has_primary(members: &[&MemberObservation]) -> bool {
 
 /// Returns whether a multi-Region key has a primary, and none of its members is in a transient state.
 fn is_settled(members: &[&MemberObservation]) -> bool {
-    let is_transient = |member: &&MemberObservation| {
-        matches!(member.state.as_deref(), Some("Creating" | "Updating"))
-    };
-    has_primary(members) && !members.iter().any(is_transient)
+    has_primary(members) && !has_state(members, "Creating") && !has_state(members, "Updating")
+}
+
+fn has_state(members: &[&MemberObservation], state: &str) -> bool {
+    members
+        .iter()
+        .any(|member| member.state.as_deref() == Some(state))
 }
 
 /// Returns each period in which a condition on a multi-Region key's primary and replicas did not hold.
@@ -602,7 +486,8 @@ mod tests {
             // Time (ms), Region, key state, whether it is the primary.
             members: [
                 (0, "a", "Enabled", true),
-                (0, "b", "Enabled", false),
+                (0, "b", "Creating", false),
+                (20, "b", "Enabled", false),
                 (100, "a", "Updating", true),
                 (200, "a", "Updating", false),
                 (240, "b", "Enabled", true),
@@ -614,7 +499,7 @@ mod tests {
         };
         assert_eq!(
             Measurements::of(&experiment).to_string(),
-            "  measured: availability 20 %, read availability 100 %, p50 10 ms, p99 100 ms, read p50 10 ms, failover 500 ms, leader changes 2, stale reads 0 %, convergence 200 ms, no primary 40 ms, longest outage 900 ms, max 100 ms, longest failover 500 ms, longest convergence 200 ms, longest no primary 40 ms\n"
+            "  measured: availability 20 %, read availability 100 %, p50 10 ms, p99 100 ms, read p50 10 ms, failover 500 ms, leader changes 2, stale reads 0 %, convergence 110 ms, no primary 40 ms, longest outage 900 ms, max 100 ms, longest failover 500 ms, longest convergence 200 ms, longest no primary 40 ms, Creating p50 20 ms, Creating p99 20 ms, Updating p50 200 ms, Updating p99 200 ms, no primary p50 40 ms, no primary p99 40 ms\n"
         );
         let [impact] = &impacts(&experiment)[..] else {
             panic!("expected exactly one impact, for the one fault in the one Region")

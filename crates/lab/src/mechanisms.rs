@@ -14,7 +14,7 @@ pub struct Profile {
     pub failure: &'static str,
     /// What a node does when it skips the mechanism.
     pub skip: &'static str,
-    /// What the mechanism costs, as a sentence.
+    /// What the mechanism costs by design, as a sentence. It is shown as background, and not as a result.
     pub cost: &'static str,
     /// The name of the metric that shows the cost, if one does.
     pub cost_metric: Option<&'static str>,
@@ -88,7 +88,7 @@ const LOG_SYNC: Profile = Profile {
     rule: "A node syncs log entries to its disk before it acknowledges them.",
     failure: "a power loss deletes an acknowledged key",
     skip: "acknowledges an entry that is not on its disk",
-    cost: "Each batch of writes waits for a sync on a quorum. A simulated sync takes no time.",
+    cost: "Each batch of writes waits for a sync on a quorum.",
     cost_metric: None,
     topics: &[Vote, Entries],
     scenario: include_str!("mechanisms/log-sync.toml"),
@@ -98,7 +98,7 @@ const PERSISTED_VOTE: Profile = Profile {
     rule: "A node syncs its term and vote to its disk before it sends the vote.",
     failure: "a node forgets its vote, and votes twice in one term",
     skip: "changes its vote without writing it to disk",
-    cost: "Each vote waits for the disk. A simulated sync takes no time.",
+    cost: "Each vote waits for the disk.",
     cost_metric: None,
     topics: &[Vote],
     scenario: include_str!("mechanisms/persisted-vote.toml"),

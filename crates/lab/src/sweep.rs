@@ -53,7 +53,7 @@ impl FromStr for Axis {
     }
 }
 
-/// The median and the range of a metric over the seeds of a cell.
+/// The percentiles and the range of a metric over the seeds of a cell.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Spread {
     /// The nearest-rank median.
@@ -62,6 +62,32 @@ pub struct Spread {
     pub min: f64,
     /// The highest value.
     pub max: f64,
+    /// The nearest-rank 10th percentile.
+    pub p10: f64,
+    /// The nearest-rank 90th percentile.
+    pub p90: f64,
+}
+
+/// A statistic's name in JSON and CSV files, and its value.
+type Statistic = (&'static str, fn(Spread) -> f64);
+
+/// The statistics in groups. A CSV file has the first group for all metrics, and then the second.
+const STATISTICS: [&[Statistic]; 2] = [
+    &[
+        ("median", |spread| spread.median),
+        ("min", |spread| spread.min),
+        ("max", |spread| spread.max),
+    ],
+    &[("p10", |spread| spread.p10), ("p90", |spread| spread.p90)],
+];
+
+/// Returns the numeric columns of a CSV file.
+fn csv_columns() -> impl Iterator<Item = (&'static Metric, &'static Statistic)> {
+    STATISTICS.into_iter().flat_map(|group| {
+        METRICS
+            .iter()
+            .flat_map(move |metric| group.iter().map(move |statistic| (metric, statistic)))
+    })
 }
 
 /// One combination of settings, and the results of its runs.
@@ -93,6 +119,8 @@ impl Cell {
             median: percentile(&values, 50)?,
             min: *values.first()?,
             max: *values.last()?,
+            p10: percentile(&values, 10)?,
+            p90: percentile(&values, 90)?,
         })
     }
 
@@ -227,9 +255,7 @@ impl Sweep {
     pub fn csv(&self) -> String {
         let names = self.axes.iter().map(|axis| axis.name.clone());
         let statuses = Cell::default().counts().map(|(word, _)| word.to_owned());
-        let metrics = METRICS.iter().flat_map(|metric| {
-            ["median", "min", "max"].map(|part| format!("{}_{part}", metric.name))
-        });
+        let metrics = csv_columns().map(|(metric, (part, _))| format!("{}_{part}", metric.name));
         let mut text = csv_row(
             names
                 .chain(statuses)
@@ -239,11 +265,9 @@ impl Sweep {
         for cell in &self.cells {
             let settings = cell.settings.iter().map(|setting| setting.value.clone());
             let statuses = cell.counts().map(|(_, runs)| runs.to_string());
-            let metrics = METRICS.iter().flat_map(|metric| match cell.spread(metric) {
-                Some(Spread { median, min, max }) => {
-                    [median, min, max].map(|value| format!("{value:.3}"))
-                }
-                None => Default::default(),
+            let metrics = csv_columns().map(|(metric, (_, value))| {
+                cell.spread(metric)
+                    .map_or(String::new(), |spread| format!("{:.3}", value(spread)))
             });
             text += &csv_row(
                 settings
@@ -263,11 +287,12 @@ impl Sweep {
                 .iter()
                 .map(|setting| (&setting.name, setting.value.as_str()));
             let spreads = METRICS.iter().filter_map(|metric| {
-                let Spread { median, min, max } = cell.spread(metric)?;
-                Some((
-                    metric.name,
-                    json!({ "median": median, "min": min, "max": max }),
-                ))
+                let spread = cell.spread(metric)?;
+                let statistics = STATISTICS
+                    .into_iter()
+                    .flatten()
+                    .map(|(name, value)| (*name, value(spread)));
+                Some((metric.name, Value::from_iter(statistics)))
             });
             json!({
                 "settings": Value::from_iter(settings),

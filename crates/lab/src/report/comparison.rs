@@ -18,7 +18,8 @@ pub fn html(comparison: &Comparison) -> String {
         Status::Failed => CheckVerdict::False,
     };
     let facts = [
-        ("Cost", Some(comparison.cost())),
+        ("Background", Some(comparison.profile().cost.to_owned())),
+        ("Cost", comparison.measured_cost()),
         ("First divergence", comparison.describe_divergence()),
         ("Seeds", comparison.describe_seeds()),
     ];

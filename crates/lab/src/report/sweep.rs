@@ -61,7 +61,7 @@ pub fn html(sweep: &Sweep) -> String {
     fill_template(include_str!("sweep.html"), &parts)
 }
 
-/// Returns the header and the rows of the table. Each row has a cell's settings, the median and range of each metric,
+/// Returns the header and the rows of the table. Each row has a cell's settings, the spread of each metric,
 /// and its run counts.
 fn table(sweep: &Sweep) -> String {
     let mut html = String::from("<thead><tr>");
@@ -83,10 +83,18 @@ fn table(sweep: &Sweep) -> String {
         }
         for metric in sweep.metrics() {
             let _ = match cell.spread(metric) {
-                Some(Spread { median, min, max }) => write!(
+                Some(Spread {
+                    median,
+                    min,
+                    max,
+                    p10,
+                    p90,
+                }) => write!(
                     html,
-                    "<td>{}<small>{}–{}</small></td>",
+                    "<td>{}<small>{}–{}</small><small>({}–{})</small></td>",
                     format_rounded(median),
+                    format_rounded(p10),
+                    format_rounded(p90),
                     format_rounded(min),
                     format_rounded(max)
                 ),
