@@ -1,4 +1,4 @@
-//! Reads the seed file of `keyrum dev --seed-file FILE`, which describes keys, their aliases and their key material.
+//! Reads the seed files of `--seed-file`, which describe keys, their aliases and their key material.
 //!
 //! A seed file is YAML, either in Keyrum's format (with `keys:`) or in that of local-kms, another KMS emulator (with
 //! `Keys:`). Before any node starts, this module parses the whole file and checks that its keys could be created in an
@@ -21,30 +21,35 @@ use serde::{Deserialize, Deserializer};
 
 use crate::first_use::FirstUsePolicy;
 use apply::group_by_region;
-use template::{Deployment, Problem};
+pub use template::{Catalog, LoadedResource, LoadedStack, PolicyLines, Position};
+use template::{StackContents, StackFiles};
 use yaml::{LineError, parse_yaml};
 
 mod apply;
 mod keyrum_format;
 mod local_kms_format;
 mod material;
+mod sources;
 mod template;
 mod yaml;
 
-/// The contents of a seed file, validated as far as is possible without a running cluster.
+/// The contents of all seed files, validated as far as is possible without a running cluster.
 pub struct SeedFile {
+    /// The names of the files, separated by commas.
     file: PathBuf,
     keys: Vec<SeedFileKey>,
     /// The entries that were skipped with a warning.
-    skipped: Vec<LineError>,
+    skipped: Vec<(Position, String)>,
     /// The identities and key policies of a template.
-    deployment: Option<Deployment>,
+    deployment: Option<StackContents>,
+    stack_files: StackFiles,
 }
 
 /// A validated key of a seed file, with its line number.
 struct SeedFileKey {
-    /// The template that defines the key, which need not be the seed file itself.
-    template: Option<PathBuf>,
+    /// The file that defines the key, which may be a nested template.
+    file: PathBuf,
+    is_from_template: bool,
     line: u64,
     seed: KeySeed,
 }
@@ -230,97 +235,53 @@ impl SeedFile {
         seeds.flat_map(KeySeed::regions)
     }
 
-    /// Returns a warning for each entry that was skipped.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let file = self.file.display();
-        let skipped = self.skipped.iter();
-        skipped.map(move |LineError(line, problem)| {
-            format!("the seed file {file}, {}: {problem}", LineNumber(*line))
-        })
+    /// Returns the stacks of the templates, if there are any.
+    pub fn catalog(&self) -> Option<&Catalog> {
+        self.deployment.as_ref().map(|contents| &contents.catalog)
     }
 
-    /// Reads and checks a file, or a `cdk.out` directory.
-    pub fn read(file: &Path, defaults: &SeedDefaults<'_>) -> Result<Self, SeedFileError> {
-        if file.join("manifest.json").exists() {
-            return Self::from_template(file, None, defaults);
-        }
-        let bytes = std::fs::read(file).map_err(|cause| SeedFileError::Unreadable {
-            file: file.to_owned(),
-            cause,
-        })?;
-        let text = text::decode(&bytes)
-            .map_err(|error| LineError(error.line as u64, error.problem.to_owned()));
-        if let Ok(text) = &text
-            && template::is_template(text)
-        {
-            return Self::from_template(file, Some(text), defaults);
-        }
-        let mut skipped = Vec::new();
-        if !defaults.parameters.is_empty() {
-            let problem =
-                "--seed-parameter has no effect, because the file is not a CloudFormation template";
-            skipped.push(LineError(1, problem.to_owned()));
-        }
-        match text.and_then(|text| parse(&text, defaults, &mut skipped)) {
-            Ok(keys) => Ok(Self {
-                file: file.to_owned(),
-                keys,
-                skipped,
-                deployment: None,
-            }),
-            Err(LineError(line, problem)) => Err(SeedFileError::Invalid {
-                file: file.to_owned(),
-                line: LineNumber(line),
-                problem,
-            }),
-        }
-    }
-
-    /// Translates a template, or without `text` a directory, and checks its keys like those of any seed file.
-    fn from_template(
-        file: &Path,
-        text: Option<&str>,
-        defaults: &SeedDefaults<'_>,
-    ) -> Result<Self, SeedFileError> {
-        let invalid = |file: &Path, line, problem| SeedFileError::Invalid {
-            file: file.to_owned(),
-            line: LineNumber(line),
-            problem,
+    /// Returns the ID of each primary key that no file defines, with the position of its replica.
+    pub fn assumed_primaries(&self) -> impl Iterator<Item = (keyrum_types::KeyId, Position)> {
+        let is_defined = |wanted| {
+            let mut defined = self.keys.iter().filter(|key| !key.seed.is_assumed);
+            defined.any(|key| key.seed.key == wanted)
         };
-        let home = (defaults.account, defaults.region);
-        let (seeds, deployment) = template::translate(file, text, home, defaults.parameters)
-            .map_err(|Problem { at, text, .. }| invalid(&at.file, at.line, text))?;
-        let mut keys = Vec::new();
-        for (at, seed) in seeds {
-            for region in seed.regions() {
-                let rejected = |reason| {
-                    invalid(
-                        &at.file,
-                        at.line,
-                        format!("the key needs {region}, which {reason}"),
-                    )
-                };
-                defaults.admit(region.as_str()).map_err(rejected)?;
-            }
-            keys.push(SeedFileKey {
-                template: Some(at.file.to_path_buf()),
-                line: at.line,
-                seed,
-            });
-        }
-        if let Some((key, problem)) = first_rejected(&keys) {
-            return Err(invalid(
-                key.template.as_deref().unwrap_or(file),
-                key.line,
-                problem,
-            ));
-        }
-        Ok(Self {
-            file: file.to_owned(),
-            keys,
-            skipped: Vec::new(),
-            deployment: Some(deployment),
+        let keys = self.keys.iter();
+        let assumed = keys.filter(move |key| key.seed.is_assumed && !is_defined(key.seed.key));
+        assumed.map(|key| {
+            let (file, line) = (key.file.as_path().into(), key.line);
+            (key.seed.key.id, Position { file, line })
         })
+    }
+
+    /// Returns the warnings about skipped entries, irregular forms, and templates that AWS would reject. `is_declared` is
+    /// whether the identity file has the user or role with an ARN.
+    pub fn warnings(&self, is_declared: impl Fn(&str) -> bool) -> Vec<String> {
+        let mut warnings = self.skipped.clone();
+        if let Some(catalog) = self.catalog() {
+            warnings.extend_from_slice(&catalog.warnings);
+            for (arn, at) in catalog
+                .unknown_principals
+                .iter()
+                .filter(|(arn, _)| !is_declared(arn))
+            {
+                let text = format!(
+                    "no template defines the principal {arn}, so AWS would reject this policy unless it already exists; check its name and path"
+                );
+                warnings.push((at.clone(), text));
+            }
+        }
+        // Anchors and nested stacks can repeat a line.
+        let mut seen = BTreeSet::new();
+        let warnings = warnings
+            .iter()
+            .map(|(at, text)| format!("the seed file {at}: {text}"));
+        warnings.filter(|text| seen.insert(text.clone())).collect()
+    }
+
+    /// Records each stack's file in the data directory, unless that is temporary, so that no other file takes its keys.
+    pub fn remember_stacks(&self) -> std::io::Result<()> {
+        self.stack_files.write()
     }
 }
 
@@ -333,6 +294,7 @@ fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
 
 /// Parses a seed file in either format, and validates its keys. Appends warnings to `skipped`.
 fn parse(
+    file: &Path,
     text: &str,
     defaults: &SeedDefaults<'_>,
     skipped: &mut Vec<LineError>,
@@ -356,12 +318,16 @@ fn parse(
             ));
         }
     };
-    // Validate each key, and reject a key ID or an alias that is used twice in one Region.
-    let mut keys = Vec::new();
+    entries
+        .into_iter()
+        .map(|entry| validate_key(file, entry, defaults))
+        .collect()
+}
+
+/// Returns the first key whose ID or alias an earlier key has in the same Region.
+fn first_repeated(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
     let (mut ids, mut aliases) = (BTreeSet::new(), BTreeSet::new());
-    for entry in entries {
-        let line = entry.line;
-        let key = validate_key(entry, defaults)?;
+    for key in keys {
         let key_ref = key.seed.key;
         for region in key.seed.regions() {
             if !ids.insert((region.clone(), key_ref)) {
@@ -371,25 +337,24 @@ fn parse(
                         " (describe a replica in its primary key, as in `replicas: [{{region: {region}, aliases: [alias/app]}}]`)"
                     );
                 }
-                return Err(LineError(line, problem));
+                return Some((key, problem));
             }
             for alias in key.seed.aliases_in(region) {
                 if !aliases.insert((region.clone(), key_ref.account, alias.clone())) {
                     let problem = format!("{alias} is assigned to two keys in {region}");
-                    return Err(LineError(line, problem));
+                    return Some((key, problem));
                 }
             }
         }
-        keys.push(key);
     }
-    match first_rejected(&keys) {
-        Some((key, problem)) => Err(LineError(key.line, problem)),
-        None => Ok(keys),
-    }
+    None
 }
 
 /// As a dry run, creates each Region's keys in an empty state. Returns the error with the lowest line number.
 fn first_rejected(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
+    if let Some(repeated) = first_repeated(keys) {
+        return Some(repeated);
+    }
     let all = keys
         .iter()
         .flat_map(|key| key.seed.regions().map(move |region| (region, key)));
@@ -401,7 +366,11 @@ fn first_rejected(keys: &[SeedFileKey]) -> Option<(&SeedFileKey, String)> {
 }
 
 /// Validates one entry, and fills in its defaults.
-fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKey, LineError> {
+fn validate_key(
+    file: &Path,
+    entry: RawKey,
+    defaults: &SeedDefaults<'_>,
+) -> Result<SeedFileKey, LineError> {
     let validator = KeyValidator {
         line: entry.line,
         id: &entry.id,
@@ -451,7 +420,8 @@ fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKe
         .map(|(days, next)| validator.rotation(days, next))
         .transpose()?;
     Ok(SeedFileKey {
-        template: None,
+        file: file.to_owned(),
+        is_from_template: false,
         line: entry.line,
         seed: KeySeed {
             key,
@@ -463,6 +433,7 @@ fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKe
             settings,
             replicas,
             region,
+            is_assumed: false,
         },
     })
 }
@@ -632,5 +603,7 @@ fn parse_date(text: &str) -> Option<UnixMillis> {
     Some(UnixMillis(ms.try_into().ok()?))
 }
 
+#[cfg(test)]
+mod sources_tests;
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,7 @@ fn user_files_load_in_common_encodings() {
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     };
-    let seeds: Loader<'_> = &|| match SeedFile::read(&file, &seed_context) {
+    let seeds: Loader<'_> = &|| match SeedFile::read_all(&[file.clone().into()], &seed_context) {
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     };

@@ -135,6 +135,20 @@ impl IdentitiesFile {
         })
     }
 
+    /// Returns whether the file has the user or role with this ARN, or the role of this session.
+    pub fn declares(&self, arn: &str) -> bool {
+        self.contents.plan().iter().flatten().any(|plan| {
+            let resource = arn.split_once(&format!("::{}:", plan.account));
+            let resource = resource.unwrap_or_default().1;
+            let mut users = plan.users.iter();
+            users.any(|user| resource == format!("user{}{}", user.path, user.name))
+                || plan.roles.iter().any(|role| {
+                    resource == format!("role{}{}", role.path, role.name)
+                        || resource.starts_with(&format!("assumed-role/{}/", role.name))
+                })
+        })
+    }
+
     /// Has `node` apply the file, and shows the progress. With `replace`, existing identities that differ from the file
     /// are overwritten.
     pub async fn apply(

@@ -20,7 +20,7 @@ use keyrum_state::{
     State, apply_command, command,
 };
 use keyrum_types::{
-    AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
+    AccountId, AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
     RotationDays, SealedMaterial, UnixMillis,
 };
 use tokio::sync::Mutex;
@@ -50,6 +50,8 @@ pub struct KeySeed {
     pub settings: RegionalSettings,
     /// The other Regions in which the key has a replica, each with the replica's settings.
     pub replicas: BTreeMap<Region, RegionalSettings>,
+    /// Whether the files describe only replicas of this key. If the key exists, it may then have any spec, usage and origin.
+    pub is_assumed: bool,
 }
 
 /// The properties that each member of a family has separately.
@@ -124,7 +126,7 @@ fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), S
             apply_command(&mut state, None, now, &command).map_err(rejected_at(index))?;
         }
         // Create the missing aliases and replicas, as the account's root user.
-        let root = seed_caller(state.region(), seed.key);
+        let root = seed_caller(state.region(), seed.key.account);
         let replicate = |region: &Region| {
             let settings = seed.settings_in(region);
             Command::ReplicateKey(command::ReplicateKey {
@@ -148,7 +150,7 @@ fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), S
 
 impl KeySeed {
     /// Returns the settings of the replica in `region`, or those of the key itself if the seed has no replica there.
-    fn settings_in(&self, region: &Region) -> &RegionalSettings {
+    pub fn settings_in(&self, region: &Region) -> &RegionalSettings {
         self.replicas.get(region).unwrap_or(&self.settings)
     }
 
@@ -377,7 +379,7 @@ impl Service {
                 .propose_as_region(seed.command(self.region(), materials, now))
                 .await?;
         }
-        let root = self.root_context(seed.key);
+        let root = self.seed_context(seed.key.account);
         for command in seed.missing_aliases(state) {
             self.log().propose(&root, command).await?;
         }
@@ -414,10 +416,26 @@ impl Service {
                 bypass_lockout_check: true,
                 tags: settings.tags.clone(),
             };
-            self.replicate_key(&self.root_context(seed.key), input)
+            self.replicate_key(&self.seed_context(seed.key.account), input)
                 .await?;
         }
         Ok(())
+    }
+
+    /// Executes a command for a seed file: as the root user of `account`, or without one as the Region itself.
+    pub async fn execute_for_seed(
+        &self,
+        account: Option<AccountId>,
+        command: Command,
+    ) -> Result<(), ServiceError> {
+        match account {
+            Some(account) => self
+                .log()
+                .propose(&self.seed_context(account), command)
+                .await
+                .map(drop),
+            None => self.log().propose_as_region(command).await.map(drop),
+        }
     }
 
     /// Returns the Region's latest state.
@@ -425,10 +443,10 @@ impl Service {
         Ok(self.inner.group.read(ReadMode::Linearizable).await?)
     }
 
-    /// Returns a request context for the root user of the key's account.
-    fn root_context(&self, key: KeyRef) -> RequestContext {
+    /// Returns a request context for the root user of an account, marked as acting for a seed file.
+    pub fn seed_context(&self, account: AccountId) -> RequestContext {
         RequestContext {
-            caller: seed_caller(self.region(), key),
+            caller: seed_caller(self.region(), account),
             mode: ReadMode::Linearizable,
             request_id: [0; 16],
             trace: AuditTrace::default(),
@@ -437,11 +455,11 @@ impl Service {
     }
 }
 
-/// Returns the root user of the key's account, marked as acting for a seed file.
-fn seed_caller(region: &Region, key: KeyRef) -> Caller {
+/// Returns the root user of an account, marked as acting for a seed file.
+fn seed_caller(region: &Region, account: AccountId) -> Caller {
     Caller {
         conditions: [(SEED_FILE.to_owned(), Vec::new())].into(),
-        ..Caller::root(region, key.account)
+        ..Caller::root(region, account)
     }
 }
 
@@ -457,7 +475,8 @@ fn seed_error(index: usize) -> impl FnOnce(ServiceError) -> SeedError {
 /// Describes how an existing key conflicts with its seed. Returns `None` if the key matches or is absent.
 fn describe_conflict(state: &State, seed: &KeySeed) -> Option<String> {
     let (id, region) = (seed.key.id, state.region());
-    let difference = describe_difference(state.key(seed.key)?, seed)?;
+    let existing = state.key(seed.key).filter(|_| !seed.is_assumed)?;
+    let difference = describe_difference(existing, seed)?;
     Some(format!(
         "key {id} already exists in {region}, and {difference}"
     ))
@@ -521,6 +540,7 @@ mod tests {
                 ..RegionalSettings::default()
             },
             replicas: BTreeMap::new(),
+            is_assumed: false,
         }
     }
 
@@ -616,6 +636,11 @@ mod tests {
         let mut no_alias = seed(absent);
         no_alias.settings.aliases.clear();
         assert_eq!(describe_conflict(&region.state, &no_alias), None);
+
+        // The template of a replica does not state its primary key's spec.
+        let mut assumed = seed(one);
+        (assumed.spec, assumed.is_assumed) = (KeySpec::Hmac256, true);
+        assert_eq!(describe_conflict(&region.state, &assumed), None);
 
         // A difference in an immutable property is a conflict.
         let conflict_after = |change: &dyn Fn(&mut KeySeed)| {

@@ -62,7 +62,10 @@ fn parse_and_summarize(text: &str) -> Result<Vec<String>, String> {
         }
         text
     };
-    match parse(text, &defaults, &mut Vec::new()) {
+    match parse(Path::new("seed.yaml"), text, &defaults, &mut Vec::new()) {
+        Ok(ref keys) if let Some((key, problem)) = first_rejected(keys) => {
+            Err(format!("{}: {problem}", key.line))
+        }
         Ok(keys) => Ok(keys.iter().map(summarize).collect()),
         Err(LineError(line, problem)) => Err(format!("{line}: {problem}")),
     }

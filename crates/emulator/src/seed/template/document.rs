@@ -1,14 +1,16 @@
 //! Parses a template in YAML or JSON. A short form such as `!Ref X` becomes its long form, `{Ref: X}`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
 use keyrum_node::parse_errors;
 use keyrum_types::text;
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError};
 
 use super::node::{Map, Node, Position, Result, Value};
+use super::quoted_text;
 
 /// The largest file. CloudFormation accepts 1 MB, but CDK's manifests can be larger.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -17,6 +19,20 @@ const DEPTH_MAX: usize = 64;
 /// The size to which a file's anchors may expand. A value counts as its text plus [`VALUE_BYTES`].
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 pub(super) const VALUE_BYTES: usize = 64;
+/// The memory of a mapping's smallest allocation, beyond its values.
+const MAPPING_BYTES: usize = 1024;
+/// The memory that all files may take together.
+const MEMORY_BYTES_MAX: usize = 512 << 20;
+/// What each byte counts toward [`MEMORY_BYTES_MAX`] when a file is parsed again after a repair, which bounds the time.
+const REPARSE_WEIGHT: usize = 8;
+
+/// Parses the files of one load, which share a budget.
+#[derive(Default)]
+pub(super) struct Reader {
+    bytes: usize,
+    /// The irregular forms that were accepted.
+    pub(super) warnings: Vec<(Position, String)>,
+}
 
 /// Returns whether a text is a template, also if it has a syntax error.
 pub(in crate::seed) fn is_template(text: &str) -> bool {
@@ -40,8 +56,8 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
     has_marker
 }
 
-/// Reads and parses a file that is named at `named_at`.
-pub(super) fn read(file: &Path, named_at: &Position) -> Result<Node> {
+/// Reads a file that is named at `named_at`.
+pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
     let mut bytes = Vec::new();
     let limit = FILE_BYTES_MAX as u64 + 1;
     let read =
@@ -50,10 +66,10 @@ pub(super) fn read(file: &Path, named_at: &Position) -> Result<Node> {
     check_size(file, bytes.len())?;
     let text =
         text::decode(&bytes).map_err(|error| position(file, error.line).problem(error.problem))?;
-    parse(file, &text)
+    Ok(text.to_string())
 }
 
-pub(super) fn position(file: &Path, line: usize) -> Position {
+pub(in crate::seed) fn position(file: &Path, line: usize) -> Position {
     Position {
         file: file.into(),
         line: line as u64,
@@ -69,19 +85,24 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
 
 /// Parses JSON that is a template's text value or an override. An error has the position `at`.
 pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
-    parse(&at.file, text).map_err(|problem| at.problem(problem.text))
+    let mut reader = Reader::default();
+    let node = reader
+        .parse(&at.file, text)
+        .map_err(|problem| at.problem(problem.text))?;
+    // CloudFormation passes such a text on unread, and the services are strict.
+    if !reader.warnings.is_empty() {
+        return Err(at.problem(
+            "this text is not valid JSON, or a name appears twice in one of its objects",
+        ));
+    }
+    Ok(node)
 }
 
-pub(super) fn parse(file: &Path, text: &str) -> Result<Node> {
-    check_size(file, text.len())?;
-    let start = position(file, 1);
-    let (mut events, mut anchors) = (Vec::new(), BTreeMap::new());
+/// Returns the events of a document's values, up to one more than a file may have.
+fn events<'t>(text: &'t str, start: &Position) -> Result<Vec<(Event<'t>, Position)>, ScanError> {
+    let mut events = Vec::new();
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| {
-            let line = error.marker().line();
-            position(file, line).problem(parse_errors::simplify_message(&error.info(), text, line))
-        })?;
-        anchors.extend(event.anchor_id().map(|id| (id, events.len())));
+        let (event, span) = event?;
         if event.is_node() || matches!(event, Event::MappingEnd | Event::SequenceEnd) {
             events.push((
                 event,
@@ -92,33 +113,76 @@ pub(super) fn parse(file: &Path, text: &str) -> Result<Node> {
             ));
         }
         if events.len() > EXPANDED_BYTES_MAX / VALUE_BYTES {
+            break;
+        }
+    }
+    Ok(events)
+}
+
+impl Reader {
+    fn charge(&mut self, at: &Position, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        if self.bytes > MEMORY_BYTES_MAX {
+            return Err(at.problem("the templates and their nested stacks are too large together; load only the stacks that have keys or roles"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn parse(&mut self, file: &Path, text: &str) -> Result<Node> {
+        check_size(file, text.len())?;
+        let (start, mut text) = (position(file, 1), Cow::Borrowed(text));
+        self.charge(&start, text.len())?;
+        loop {
+            let error = match events(&text, &start) {
+                Ok(events) => return self.build(&events, &start),
+                Err(error) => error,
+            };
+            let line = error.marker().line();
+            let at = position(file, line);
+            let repaired = quoted_text::indent(&text, &error, FILE_BYTES_MAX);
+            let repaired =
+                repaired.filter(|text| self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok());
+            let invalid = || at.problem(parse_errors::simplify_message(&error.info(), &text, line));
+            text = Cow::Owned(repaired.ok_or_else(invalid)?);
+            let warning = "this line continues a quoted text, but is not indented as YAML requires; indent it further";
+            self.warnings.push((at, warning.to_owned()));
+        }
+    }
+
+    fn build(&mut self, events: &[(Event<'_>, Position)], start: &Position) -> Result<Node> {
+        if events.len() > EXPANDED_BYTES_MAX / VALUE_BYTES {
             return Err(start.problem("the file has more than a million values"));
         }
-    }
-    if events.is_empty() {
-        return Err(start.problem("the file is empty"));
-    }
-    let (mut builder, mut next) = (
-        Builder {
-            events: &events,
-            anchors,
-            bytes: 0,
-        },
-        0,
-    );
-    let document = builder.build(&mut next, 0)?;
-    match events[next..]
-        .iter()
-        .find(|(event, _)| event.scalar().is_none())
-    {
-        Some((_, at)) => {
-            Err(at.problem("the file has several YAML documents; remove the `---` between them"))
+        if events.is_empty() {
+            return Err(start.problem("the file is empty"));
         }
-        None => Ok(document),
+        let anchors = events
+            .iter()
+            .enumerate()
+            .filter_map(|(index, (event, _))| Some((event.anchor_id()?, index)));
+        let mut builder = Builder {
+            reader: self,
+            events,
+            anchors: anchors.collect(),
+            bytes: 0,
+        };
+        let mut next = 0;
+        let document = builder.build(&mut next, 0)?;
+        match events[next..]
+            .iter()
+            .find(|(event, _)| event.scalar().is_none())
+        {
+            Some((_, at)) => {
+                Err(at
+                    .problem("the file has several YAML documents; remove the `---` between them"))
+            }
+            None => Ok(document),
+        }
     }
 }
 
 struct Builder<'a> {
+    reader: &'a mut Reader,
     events: &'a [(Event<'a>, Position)],
     /// The index of the first event of each anchored value.
     anchors: BTreeMap<usize, usize>,
@@ -130,7 +194,11 @@ impl Builder<'_> {
     fn build(&mut self, next: &mut usize, depth: usize) -> Result<Node> {
         let (event, at) = &self.events[*next];
         *next += 1;
-        self.bytes += VALUE_BYTES + event.scalar().map_or(0, |(text, _)| text.len());
+        let bytes = VALUE_BYTES + event.scalar().map_or(0, |(text, _)| text.len());
+        let mappings = usize::from(matches!(event, Event::MappingStart(..)))
+            + usize::from(event.tag().is_some());
+        self.reader.charge(at, bytes + mappings * MAPPING_BYTES)?;
+        self.bytes += bytes;
         if self.bytes > EXPANDED_BYTES_MAX {
             return Err(at.problem("the file is too large once its YAML anchors are expanded; avoid anchors that repeat other anchors"));
         }
@@ -157,7 +225,10 @@ impl Builder<'_> {
             },
             Event::Scalar(text, ..) => Value::Text(text.to_string()),
             Event::SequenceStart(..) => Value::List(self.build_items(next, depth)?),
-            _ => Value::Map(to_map(self.build_items(next, depth)?)?),
+            _ => Value::Map(to_map(
+                self.build_items(next, depth)?,
+                &mut self.reader.warnings,
+            )?),
         };
         let node = at.node(value);
         Ok(
@@ -185,7 +256,7 @@ impl Builder<'_> {
 }
 
 /// Pairs names with values, and applies merge keys (`<<`). Each value gets the line of its name.
-fn to_map(items: Vec<Node>) -> Result<Map> {
+fn to_map(items: Vec<Node>, warnings: &mut Vec<(Position, String)>) -> Result<Map> {
     let (mut fields, mut merged, mut items) = (Map::new(), Map::new(), items.into_iter());
     while let (Some(key), Some(field)) = (items.next(), items.next()) {
         let name = key.text()?;
@@ -193,13 +264,12 @@ fn to_map(items: Vec<Node>) -> Result<Map> {
             for source in field.one_or_many().iter().rev() {
                 merged.extend(source.map()?.clone());
             }
-        } else if fields
-            .insert(name.to_owned(), key.at.node(field.value))
-            .is_some()
-        {
-            return Err(key
-                .at
-                .problem(format!("`{name}` appears twice in one mapping")));
+        } else if let Some(earlier) = fields.insert(name.to_owned(), key.at.node(field.value)) {
+            let warning = format!(
+                "`{name}` appears twice in one mapping, so its value on line {} is ignored; remove one",
+                earlier.at.line
+            );
+            warnings.push((key.at.clone(), warning));
         }
     }
     merged.append(&mut fields);

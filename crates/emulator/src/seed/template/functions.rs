@@ -9,20 +9,24 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::document::VALUE_BYTES;
-use super::node::{Map, Node, Position, Result, Value};
+use super::node::{Map, Needs, Node, Position, Problem, Result, Value, combine};
 use super::overrides::Overrides;
-use super::policy::to_json;
-use super::stacks::Stack;
+use super::policy::{add_needs, to_json};
+use super::stacks::{Resource, Stack};
 
 /// How deeply values and references may nest, which also ends a circular reference.
 const DEPTH_MAX: usize = 50;
 /// The size of all intermediate results together, counted as for a file's anchors.
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
+const DYNAMIC_REFERENCE: &str = "is a dynamic reference";
+
 /// The stacks and overrides, and the work that their evaluation has taken.
 pub(super) struct Evaluator<'a> {
     pub(super) stacks: &'a [Stack],
     pub(super) overrides: &'a Overrides<'a>,
+    /// Whether the name of a Parameter Store parameter is being evaluated, which must not start another search.
+    pub(super) is_searching: Cell<bool>,
     depth: Cell<usize>,
     bytes: Cell<usize>,
 }
@@ -39,6 +43,7 @@ impl<'a> Evaluator<'a> {
         Self {
             stacks,
             overrides,
+            is_searching: Cell::new(false),
             depth: Cell::new(0),
             bytes: Cell::new(0),
         }
@@ -49,6 +54,16 @@ impl<'a> Evaluator<'a> {
             evaluator: self,
             stack: &self.stacks[stack],
         }
+    }
+
+    pub(super) fn resources(&'a self) -> impl Iterator<Item = (Scope<'a>, &'a Resource)> {
+        self.scopes().flat_map(|scope| {
+            scope
+                .stack
+                .resources
+                .values()
+                .map(move |resource| (scope, resource))
+        })
     }
 
     pub(super) fn scopes(&'a self) -> impl Iterator<Item = Scope<'a>> {
@@ -75,6 +90,8 @@ impl Scope<'_> {
                 .at
                 .problem("this value refers to itself, or is nested too deeply"));
         }
+        // Fail early, because some callers continue after an error.
+        self.charge(&node.at, VALUE_BYTES)?;
         self.evaluator.depth.set(depth + 1);
         let result = self
             .evaluate_value(node)
@@ -89,15 +106,40 @@ impl Scope<'_> {
         let bytes = match &result.value {
             Value::Text(text) => text.len(),
             Value::List(items) => items.len() * VALUE_BYTES,
-            Value::Unknown(problem) => problem.text.len(),
+            Value::Unknown(problem) => problem.bytes(),
             Value::Null | Value::Map(_) => 0,
         };
-        self.charge(&node.at, VALUE_BYTES + bytes)?;
+        self.charge(&node.at, bytes)?;
         Ok(result)
     }
 
     pub(super) fn text(self, node: &Node) -> Result<String> {
         self.evaluate(node)?.text().map(str::to_owned)
+    }
+
+    /// Evaluates the operands of a function. If any is unknown, the error has the missing values of all.
+    fn operands<const N: usize>(self, operands: [&Node; N]) -> Result<[Node; N]> {
+        let values = operands
+            .iter()
+            .map(|node| self.evaluate(node))
+            .collect::<Result<Vec<_>>>()?;
+        combine(
+            values
+                .iter()
+                .filter_map(|value| value.require_known().err()),
+        )?;
+        Ok(values.try_into().expect("each operand has a value"))
+    }
+
+    /// Adds the needs of values that a missing value may select.
+    fn or_later(self, problem: Problem, choices: &[&Node]) -> Problem {
+        let mut needs = Needs::default();
+        for choice in choices.iter().filter(|_| problem.missing.is_some()) {
+            if let Ok(value) = self.evaluate(choice) {
+                add_needs(&value, &mut needs);
+            }
+        }
+        problem.needing(needs.conditional())
     }
 
     fn evaluate_value(self, node: &Node) -> Result<Node> {
@@ -147,11 +189,17 @@ impl Scope<'_> {
             ("Ref", [name]) => self.reference(&self.text(name)?, at),
             ("Fn::GetAtt", [name]) if name.text()?.contains('.') => self.reference(name.text()?, at),
             ("Fn::GetAtt", [_, _, ..]) => self.reference(self.join(".", &self.evaluate(argument)?)?.text()?, at),
-            ("Fn::ImportValue", [name]) => self.import(&self.text(name)?, at),
+            ("Fn::ImportValue", [name]) => self.import(&self.text(name).map_err(unnamed_import)?, at),
             ("Fn::GetStackOutput", [fields]) => self.stack_output(&self.evaluate(fields)?),
             ("Condition", [name]) => self.condition(name).map(truth),
-            ("Fn::If", [name, then, otherwise]) => self.evaluate(if self.condition(name)? { then } else { otherwise }),
-            ("Fn::Equals", [one, other]) => Ok(truth(to_json(&self.evaluate(one)?)? == to_json(&self.evaluate(other)?)?)),
+            ("Fn::If", [name, then, otherwise]) => match self.condition(name) {
+                Ok(is_true) => self.evaluate(if is_true { then } else { otherwise }),
+                Err(problem) => Err(self.or_later(problem, &[then, otherwise])),
+            },
+            ("Fn::Equals", [one, other]) => {
+                let [one, other] = self.operands([one, other])?;
+                Ok(truth(to_json(&one)? == to_json(&other)?))
+            }
             ("Fn::Not", [operand]) => Ok(truth(!self.is_true(operand)?)),
             ("Fn::Or", operands) => self.any_is(true, operands).map(truth),
             ("Fn::And", operands) => self.any_is(false, operands).map(|any| truth(!any)),
@@ -159,18 +207,21 @@ impl Scope<'_> {
             ("Fn::Sub", [text, variables]) => self.substitute(text, variables.map()?),
             ("Fn::Join", [separator, items]) => self.join(&self.text(separator)?, &self.evaluate(items)?),
             ("Fn::Split", [separator, text]) => {
-                let (separator, text) = (self.text(separator)?, self.text(text)?);
-                self.charge(at, text.matches(&separator).count() * VALUE_BYTES)?;
-                Ok(at.node(Value::List(text.split(&separator).map(|part| at.text(part)).collect())))
+                let [separator, whole] = self.operands([separator, text])?;
+                let (separator, text) = (separator.text()?, whole.text()?);
+                self.charge(at, text.matches(separator).count() * VALUE_BYTES)?;
+                Ok(at.node(Value::List(text.split(separator).map(|part| whole.with_text(part)).collect())))
             }
             ("Fn::Select", [index, items]) => {
-                let (index, items) = (self.evaluate(index)?, self.evaluate(items)?);
+                let [index] = self.operands([index]).map_err(|problem| self.or_later(problem, &[items]))?;
+                let items = self.evaluate(items)?;
                 let item = items.list()?.get(index.parse::<usize>("an index")?).cloned();
                 item.ok_or_else(|| at.problem("the index of Fn::Select is beyond its list"))
             }
             ("Fn::FindInMap", [map, first, second, options @ ..]) => {
-                let (map, first, second) = (self.text(map)?, self.text(first)?, self.text(second)?);
-                let found = self.stack.template.find(&["Mappings", &map, &first, &second]);
+                let [map, first, second] = self.operands([map, first, second])?;
+                let (map, first, second) = (map.text()?, first.text()?, second.text()?);
+                let found = self.stack.template.find(&["Mappings", map, first, second]);
                 let found = found.or_else(|| options.first()?.find(&["DefaultValue"]));
                 self.evaluate(found.ok_or_else(|| at.problem(format!("the mapping {map} has no value for {first} and {second}")))?)
             }
@@ -196,33 +247,61 @@ impl Scope<'_> {
 
     /// Returns whether an operand is `wanted`. If one is, the others may be unknown.
     fn any_is(self, wanted: bool, operands: &[Node]) -> Result<bool> {
-        let mut result = Ok(false);
+        let mut unknown = Vec::new();
         for operand in operands {
             match self.is_true(operand) {
                 Ok(value) if value == wanted => return Ok(true),
                 Ok(_) => {}
-                Err(problem) if problem.missing.is_some() => result = Err(problem),
+                Err(problem) if problem.missing.is_some() => unknown.push(problem),
                 Err(problem) => return Err(problem),
             }
         }
-        result
+        combine(unknown).map(|()| false)
     }
 
     /// Joins evaluated items. If one is unknown, the text before it becomes part of the result's known prefix.
     fn join(self, separator: &str, items: &Node) -> Result<Node> {
-        let mut joined = String::new();
+        let (mut joined, mut prefix) = (String::new(), None);
         for (index, item) in items.list()?.iter().enumerate() {
             joined += if index > 0 { separator } else { "" };
-            let text = item.text().map_err(|mut problem| {
-                if let Some(missing) = &mut problem.missing {
-                    missing.prefix.insert_str(0, &joined);
+            let text = match &item.value {
+                Value::Unknown(problem) if let Some(missing) = &problem.missing => {
+                    prefix.get_or_insert_with(|| format!("{joined}{}", missing.prefix));
+                    missing.pattern.as_str()
                 }
-                problem
-            })?;
+                // Another part is already unknown, so the result is too.
+                _ if prefix.is_some() => item.text().unwrap_or_default(),
+                _ => item.text()?,
+            };
             self.charge(&items.at, separator.len() + text.len())?;
             joined += text;
         }
-        Ok(items.at.text(joined))
+        let name = items.first_unstated();
+        let Err(mut problem) = items.require_known() else {
+            return Ok(Node {
+                derived_from: name.map(Into::into),
+                ..items.at.text(joined)
+            });
+        };
+        let mut later = Needs::default();
+        for (reference, _) in joined
+            .split("{{resolve:")
+            .skip(1)
+            .filter_map(|rest| rest.rsplit_once("}}"))
+        {
+            if self.supplied(reference).is_none() {
+                later.add(
+                    &items
+                        .at
+                        .missing(reference, DYNAMIC_REFERENCE, String::new()),
+                );
+            }
+        }
+        if let Some(missing) = &mut problem.missing {
+            missing.name = name.unwrap_or_default().to_owned();
+            (missing.prefix, missing.pattern) = (prefix.unwrap_or_default(), joined);
+        }
+        Err(problem.needing(later.conditional()))
     }
 
     fn substitute(self, template: &Node, variables: &Map) -> Result<Node> {
@@ -244,25 +323,48 @@ impl Scope<'_> {
         self.join("", &at.node(Value::List(parts)))
     }
 
-    /// Replaces each `{{resolve:...}}` in a text with its override.
+    /// Replaces each `{{resolve:...}}` in a text with its value.
     fn resolve_dynamic_references(self, node: Node) -> Result<Node> {
         let Value::Text(text) = &node.value else {
             return Ok(node);
         };
-        let (mut resolved, mut rest) = (String::new(), text.as_str());
+        let (at, mut parts, mut rest) = (&node.at, Vec::new(), text.as_str());
         while let Some((before, after)) = rest.split_once("{{resolve:")
             && let Some((name, after)) = after.split_once("}}")
         {
-            resolved += before;
             let missing = || {
-                node.at
-                    .missing(name, "is a dynamic reference", resolved.clone())
+                at.node(Value::Unknown(
+                    at.missing(name, DYNAMIC_REFERENCE, String::new()).into(),
+                ))
             };
-            let value = self.supplied(name).ok_or_else(missing)?;
-            self.charge(&node.at, value.len())?;
-            resolved += value;
+            let value = self.dynamic_reference(name, at)?.unwrap_or_else(missing);
+            self.charge(
+                at,
+                VALUE_BYTES
+                    + value
+                        .text()
+                        .map_or_else(|problem| problem.bytes(), str::len),
+            )?;
+            parts.extend([node.with_text(before), value]);
             rest = after;
         }
-        Ok(node.at.text(resolved + rest))
+        if parts.is_empty() {
+            return Ok(node);
+        }
+        parts.push(at.text(rest));
+        self.join("", &at.node(Value::List(parts)))
     }
+}
+
+/// Adds the need for an import to the problem that its name is unknown.
+fn unnamed_import(problem: Problem) -> Problem {
+    let mut needs = Needs::default();
+    if let Some(missing) = &problem.missing {
+        needs.add(&problem.at.missing(
+            &missing.pattern,
+            "is an import, which a loaded stack may export",
+            String::new(),
+        ));
+    }
+    problem.needing(needs.conditional())
 }

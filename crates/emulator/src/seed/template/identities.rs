@@ -11,8 +11,8 @@ use keyrum_state::{
 };
 use keyrum_types::{AccountId, UnixMillis};
 
-use super::node::{Node, Position, Result};
-use super::policy::policy_text;
+use super::node::{Node, Position, Problem, Result};
+use super::policy::to_document;
 use super::references::IamName;
 use super::report::Report;
 use super::resource::Evaluated;
@@ -31,10 +31,13 @@ const UNSET: UnixMillis = UnixMillis(0);
 /// The account, resource type and lowercase name of a role, user or group.
 type HolderName = (AccountId, &'static str, String);
 
+/// A policy, with the line of each statement.
+type Located = (StoredPolicy, Vec<Position>);
+
 /// The policies of a role, user or group.
 #[derive(Default, Clone)]
 struct Permissions {
-    inline: BTreeMap<String, StoredPolicy>,
+    inline: BTreeMap<String, Located>,
     iam: IamSettings,
     groups: Vec<HolderName>,
 }
@@ -63,7 +66,7 @@ pub(super) fn translate(
     };
     for item in of_kind(MANAGED_POLICY) {
         let name = item.scope.iam_name(item.resource)?;
-        translation.report.load(item.resource, &name.arn);
+        translation.report.define(item.resource, &name.arn);
         translation.add_managed_policy(item, name, item.properties.require("PolicyDocument")?)?;
     }
     // A user's groups must be known before the user.
@@ -90,6 +93,20 @@ pub(super) fn translate(
         .collect())
 }
 
+/// Returns the problem of a customer managed policy that no template defines.
+pub(super) fn missing_policy(arn: &str, at: &Position) -> Problem {
+    Problem {
+        text: format!(
+            "no template defines the policy {arn}; supply its document with --seed-parameter '{arn}=JSON'"
+        ),
+        ..at.missing(
+            arn,
+            "is a policy that no template defines; its value is the JSON document",
+            String::new(),
+        )
+    }
+}
+
 fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderName {
     (
         item.scope.stack.target.account,
@@ -99,8 +116,20 @@ fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderNa
 }
 
 impl Translation<'_> {
-    fn document(&mut self, node: &Node, kind: PolicyKind) -> Result<StoredPolicy> {
-        policy_text(node, kind, &mut self.report.placeholders).map(StoredPolicy::new)
+    fn document(&mut self, node: &Node, kind: PolicyKind) -> Result<Located> {
+        let document = to_document(node, kind, self.report)?;
+        Ok((StoredPolicy::new(document.text), document.statements))
+    }
+
+    /// Records the lines of a policy in the catalog, and returns its document.
+    fn record(
+        &mut self,
+        owner: &str,
+        name: Option<&str>,
+        (document, lines): Located,
+    ) -> StoredPolicy {
+        self.report.add_policy(owner, name, lines);
+        document
     }
 
     fn add_managed_policy(
@@ -109,8 +138,9 @@ impl Translation<'_> {
         name: IamName,
         document: &Node,
     ) -> Result<()> {
+        let document = self.document(document, PolicyKind::Identity)?;
         let version = PolicyVersion {
-            document: self.document(document, PolicyKind::Identity)?,
+            document: self.record(&name.arn, None, document),
             created: UNSET,
         };
         let policy = ManagedPolicy {
@@ -164,9 +194,7 @@ impl Translation<'_> {
                 node.expected("a policy of the stack's account; choose the account with --account")
             );
         } else if !self.policies.contains_key(&arn) {
-            let missing = || {
-                node.at.problem(format!("no template defines the policy {arn}; supply its document with --seed-parameter '{arn}=JSON'"))
-            };
+            let missing = || missing_policy(&arn, &node.at);
             let document = node.at.text(item.scope.supplied(&arn).ok_or_else(missing)?);
             let unique_id = item.scope.stack.target.unique_id("ANPA", &arn);
             let name = IamName {
@@ -205,14 +233,12 @@ impl Translation<'_> {
         if properties.get("LoginProfile")?.is_some() {
             self.report.skip(item.resource, "only the LoginProfile");
         }
-        self.report.load(
-            item.resource,
-            if kind == GROUP {
-                "its members get its policies"
-            } else {
-                &name.arn
-            },
-        );
+        if kind == GROUP {
+            self.report
+                .load(item.resource, "its members get its policies");
+        } else {
+            self.report.define(item.resource, &name.arn);
+        }
         match self
             .holders
             .insert(holder_name(item, kind, &name.name), permissions)
@@ -279,7 +305,7 @@ impl Translation<'_> {
         let properties = &item.properties;
         let document =
             self.document(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
-        let (may_deny, mut has_holder) = (super::policy::may_deny(document.text()), false);
+        let (may_deny, mut has_holder) = (super::policy::may_deny(document.0.text()), false);
         for (kind, one, several) in HOLDERS {
             for name in properties
                 .items_of(several)?
@@ -296,7 +322,7 @@ impl Translation<'_> {
                         .attached
                         .insert(item.scope.iam_name(item.resource)?.arn);
                 } else {
-                    item.scope.charge(&name.at, document.text().len())?;
+                    item.scope.charge(&name.at, document.0.text().len())?;
                     permissions.add_inline(properties.require("PolicyName")?, document.clone())?;
                 }
             }
@@ -320,10 +346,10 @@ impl Translation<'_> {
             name,
             path,
             unique_id: id,
-            ..
+            arn,
         } = item.scope.iam_name(item.resource)?;
         let Permissions {
-            inline: mut policies,
+            mut inline,
             mut iam,
             groups,
         } = self.holders[&holder_name(item, kind, &name)].clone();
@@ -333,10 +359,13 @@ impl Translation<'_> {
                 .extend(permissions.iam.attached.iter().cloned());
             for (name, document) in &permissions.inline {
                 item.scope
-                    .charge(&item.properties.at, document.text().len())?;
-                policies.insert(format!("{}@{name:.63}", group.2), document.clone());
+                    .charge(&item.properties.at, document.0.text().len())?;
+                inline.insert(format!("{}@{name:.63}", group.2), document.clone());
             }
         }
+        let record =
+            |(name, policy): (String, _)| (name.clone(), self.record(&arn, Some(&name), policy));
+        let policies = inline.into_iter().map(record).collect();
         let (account, tags) = (item.scope.stack.target.account, item.tags()?);
         let (created, boundary) = (UNSET, None);
         if kind == USER {
@@ -358,6 +387,7 @@ impl Translation<'_> {
             item.properties.require("AssumeRolePolicyDocument")?,
             PolicyKind::Trust,
         )?;
+        let trust = self.record(&arn, None, trust);
         let seconds = item.properties.get("MaxSessionDuration")?;
         let session_seconds_max = seconds.map_or(Ok(SESSION_SECONDS_MIN), |seconds| {
             seconds.parse("a number of seconds")
@@ -380,12 +410,12 @@ impl Translation<'_> {
 
 impl Permissions {
     /// Adds an inline policy. In AWS, the order of deployment would decide between two policies of one name.
-    fn add_inline(&mut self, name: &Node, document: StoredPolicy) -> Result<()> {
+    fn add_inline(&mut self, name: &Node, document: Located) -> Result<()> {
         match self
             .inline
             .insert(name.text()?.to_owned(), document.clone())
         {
-            Some(other) if other != document => Err(name.at.problem(format!(
+            Some(other) if other.0 != document.0 => Err(name.at.problem(format!(
                 "two inline policies of one role, user or group are named {}; rename one",
                 name.text()?
             ))),

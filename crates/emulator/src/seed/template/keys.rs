@@ -8,7 +8,7 @@ use keyrum_state::KeyRef;
 use keyrum_types::{AliasName, KeySpec, KeyUsage, Origin, Region, RotationDays};
 
 use super::node::{Node, Position, Result};
-use super::policy::policy_text;
+use super::policy::to_document;
 use super::report::Report;
 use super::resource::Evaluated;
 use super::stacks::{KEY, REPLICA_KEY};
@@ -44,7 +44,7 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
     }
     for alias in of_kind("AWS::KMS::Alias") {
         let arn = keys.add_alias(alias)?;
-        report.load(alias.resource, &arn);
+        report.define(alias.resource, &arn);
         if !aliases.insert(arn.clone()) {
             return Err(alias
                 .properties
@@ -80,6 +80,7 @@ fn symmetric_seed(region: Region, key: KeyRef) -> KeySeed {
         rotation: None,
         settings: RegionalSettings::default(),
         replicas: BTreeMap::new(),
+        is_assumed: false,
     }
 }
 
@@ -136,9 +137,10 @@ impl Keys {
         let index = self.seeds.iter().position(|(_, seed)| seed.key == key);
         if index.is_none() {
             // A single template has one Region, and so can never define both the primary and its replica.
-            let primary = symmetric_seed(primary_region.parse().map_err(|_| expected())?, key);
+            let mut primary = symmetric_seed(primary_region.parse().map_err(|_| expected())?, key);
+            primary.is_assumed = true;
             self.seeds.push((item.resource.node.at.clone(), primary));
-            report.load(item.resource, &format!("no template defines its primary key in {primary_region}, which is created as a symmetric key with the default policy"));
+            report.load(item.resource, &format!("no template defines its primary key in {primary_region}, which is created as a symmetric key with the default policy unless it exists"));
         }
         let index = index.unwrap_or(self.seeds.len() - 1);
         let seed = &mut self.seeds[index].1;
@@ -166,8 +168,13 @@ impl Keys {
             account: target.account,
             id: item.scope.key_id(item.resource)?,
         };
+        let arn = item.scope.key_arn(key.id);
         let policy = match properties.get("KeyPolicy")? {
-            Some(policy) => policy_text(policy, PolicyKind::Key, &mut report.placeholders)?,
+            Some(policy) => {
+                let document = to_document(policy, PolicyKind::Key, report)?;
+                report.add_policy(&arn, None, document.statements);
+                document.text
+            }
             None => default_policy(&target.region, key.account),
         };
         let tags = item.tags()?;
@@ -181,7 +188,7 @@ impl Keys {
             policy,
             is_enabled: properties.flag("Enabled")?.unwrap_or(true),
         });
-        report.load(item.resource, &item.scope.key_arn(key.id));
+        report.define(item.resource, &arn);
         let settings = RegionalSettings {
             description: item.description().unwrap_or_default(),
             tags: tags.into_iter().collect(),

@@ -1,6 +1,7 @@
 //! The values of a template, each with its file and line, and the errors that point to them.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -10,9 +11,17 @@ pub(super) type Map = BTreeMap<String, Node>;
 
 /// A line of a template.
 #[derive(Debug, Clone)]
-pub(in crate::seed) struct Position {
-    pub(in crate::seed) file: Arc<Path>,
-    pub(in crate::seed) line: u64,
+pub struct Position {
+    /// The template.
+    pub file: Arc<Path>,
+    /// The line's number, starting at 1.
+    pub line: u64,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, line {}", self.file.display(), self.line)
+    }
 }
 
 /// The reason why a template cannot be loaded, or why one of its values is unknown.
@@ -21,22 +30,88 @@ pub(in crate::seed) struct Problem {
     pub(in crate::seed) at: Position,
     pub(in crate::seed) text: String,
     /// Set if the template is valid, but Keyrum does not know a value.
-    pub(super) missing: Option<Missing>,
+    pub(super) missing: Option<Box<Missing>>,
 }
 
 /// A value that only a deployment would know.
 #[derive(Debug, Clone)]
 pub(super) struct Missing {
-    /// The name under which `--seed-parameter` supplies the value.
+    /// The name of the first missing or derived part, after which a placeholder is named.
     pub(super) name: String,
     /// The known start of the value, such as `arn:aws:s3:`.
     pub(super) prefix: String,
+    /// The value with `${NAME}` for each missing part.
+    pub(super) pattern: String,
+    pub(super) needs: Needs,
+}
+
+/// A value that the user must supply.
+#[derive(Debug, Clone)]
+pub(super) struct Need {
+    pub(super) at: Position,
+    /// The name under which `--seed-parameter` supplies the value.
+    pub(super) name: String,
+    pub(super) reason: String,
+    /// Whether another missing value may make this one unnecessary.
+    pub(super) is_conditional: bool,
+}
+
+/// The values that the user must supply, by file and name.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Needs(BTreeMap<(Arc<Path>, String), Need>);
+
+impl Needs {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Need> {
+        self.0.values()
+    }
+
+    /// Adds the values whose absence causes a problem.
+    pub(super) fn add(&mut self, problem: &Problem) {
+        if let Some(missing) = &problem.missing {
+            self.extend(missing.needs.clone());
+        }
+    }
+
+    pub(super) fn extend(&mut self, other: Self) {
+        for (key, need) in other.0 {
+            let is_conditional = need.is_conditional;
+            self.0.entry(key).or_insert(need).is_conditional &= is_conditional;
+        }
+    }
+
+    pub(super) fn conditional(mut self) -> Self {
+        self.0
+            .values_mut()
+            .for_each(|need| need.is_conditional = true);
+        self
+    }
+}
+
+impl Problem {
+    /// Adds further needs to the problem of a missing value.
+    pub(super) fn needing(mut self, needs: Needs) -> Self {
+        if let Some(missing) = &mut self.missing {
+            missing.needs.extend(needs);
+        }
+        self
+    }
+
+    /// Returns about how much memory the problem takes.
+    pub(super) fn bytes(&self) -> usize {
+        let need = |need: &Need| size_of::<Need>() + need.name.len() + need.reason.len();
+        let missing = |missing: &Missing| {
+            missing.pattern.len() + missing.needs.iter().map(need).sum::<usize>()
+        };
+        self.text.len() + self.missing.as_deref().map_or(0, missing)
+    }
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) at: Position,
     pub(super) value: Value,
+    /// For a text with a part that Keyrum has derived for a skipped resource, the first such part, as in `Queue.Arn`.
+    pub(super) derived_from: Option<Arc<str>>,
 }
 
 #[derive(Debug, Clone)]
@@ -52,7 +127,7 @@ pub(super) enum Value {
 }
 
 impl Position {
-    pub(super) fn problem(&self, text: impl Into<String>) -> Problem {
+    pub(in crate::seed) fn problem(&self, text: impl Into<String>) -> Problem {
         let (at, text, missing) = (self.clone(), text.into(), None);
         Problem { at, text, missing }
     }
@@ -60,16 +135,32 @@ impl Position {
     /// Returns the problem of a value that the user can supply as `name`.
     pub(super) fn missing(&self, name: &str, reason: &str, prefix: String) -> Problem {
         let text = format!("{name} {reason}; supply it with --seed-parameter '{name}=VALUE'");
-        let name = name.to_owned();
+        let (name, pattern) = (name.to_owned(), format!("${{{name}}}"));
+        let need = Need {
+            at: self.clone(),
+            name: name.clone(),
+            reason: reason.to_owned(),
+            is_conditional: false,
+        };
+        let needs = Needs([((self.file.clone(), name.clone()), need)].into());
         Problem {
-            missing: Some(Missing { name, prefix }),
+            missing: Some(Box::new(Missing {
+                name,
+                prefix,
+                pattern,
+                needs,
+            })),
             ..self.problem(text)
         }
     }
 
     pub(super) fn node(&self, value: Value) -> Node {
         let at = self.clone();
-        Node { at, value }
+        Node {
+            at,
+            value,
+            derived_from: None,
+        }
     }
 
     pub(super) fn text(&self, text: impl Into<String>) -> Node {
@@ -173,24 +264,71 @@ impl Node {
     pub(super) fn check_fields(&self, known: &str) -> Result<()> {
         match self.map()?.iter().find(|(name, _)| !is_listed(known, name)) {
             None => Ok(()),
-            Some((name, field)) => {
-                let known = known.replace(' ', ", ");
-                Err(field
-                    .at
-                    .problem(format!("`{name}` is unknown here; expected one of {known}")))
-            }
+            Some((name, field)) => Err(field.unknown_field(name, known)),
         }
     }
 
-    /// Returns the first unknown value at any depth.
-    pub(super) fn first_unknown(&self) -> Option<&Problem> {
-        match &self.value {
-            Value::Null | Value::Text(_) => None,
-            Value::List(items) => items.iter().find_map(Node::first_unknown),
-            Value::Map(fields) => fields.values().find_map(Node::first_unknown),
-            Value::Unknown(problem) => Some(problem),
+    /// Returns the error for a field with this value whose name is not among `known`.
+    pub(super) fn unknown_field(&self, name: &str, known: &str) -> Problem {
+        let known = known.replace(' ', ", ");
+        self.at
+            .problem(format!("`{name}` is unknown here; expected one of {known}"))
+    }
+
+    /// Returns the items of a list, or the values of a mapping.
+    pub(super) fn children(&self) -> impl Iterator<Item = &Node> {
+        let (items, fields) = match &self.value {
+            Value::List(items) => (&items[..], None),
+            Value::Map(fields) => (&[][..], Some(fields)),
+            _ => (&[][..], None),
+        };
+        items.iter().chain(fields.into_iter().flat_map(Map::values))
+    }
+
+    /// Returns another text that is made from this value.
+    pub(super) fn with_text(&self, text: impl Into<String>) -> Node {
+        Node {
+            derived_from: self.derived_from.clone(),
+            ..self.at.text(text)
         }
     }
+
+    /// Returns the name of the first missing or derived value at any depth.
+    pub(super) fn first_unstated(&self) -> Option<&str> {
+        match &self.value {
+            Value::Unknown(problem) => problem
+                .missing
+                .as_ref()
+                .map(|missing| missing.name.as_str()),
+            _ => self
+                .derived_from
+                .as_deref()
+                .or_else(|| self.children().find_map(Node::first_unstated)),
+        }
+    }
+
+    /// Fails with all missing values, if any part of this value is unknown.
+    pub(super) fn require_known(&self) -> Result<()> {
+        match &self.value {
+            Value::Unknown(problem) => Err((**problem).clone()),
+            _ => combine(
+                self.children()
+                    .filter_map(|child| child.require_known().err()),
+            ),
+        }
+    }
+}
+
+/// Fails with the first of these problems about missing values, which then has the needs of all.
+pub(super) fn combine(problems: impl IntoIterator<Item = Problem>) -> Result<()> {
+    let merge = |first: Problem, next: Problem| {
+        first.needing(
+            next.missing
+                .map(|missing| missing.needs)
+                .unwrap_or_default(),
+        )
+    };
+    problems.into_iter().reduce(merge).map_or(Ok(()), Err)
 }
 
 /// Returns whether `name` is one of the words of `list`.

@@ -2,6 +2,7 @@
 //!
 //! Keyrum decides requests to KMS, STS and IAM. An unknown value cannot change such a decision in a statement whose
 //! actions all belong to other services, or as a `Resource` or `NotResource` that is known to be another service's ARN.
+//! A derived value becomes a placeholder there too, so that a stored policy does not change when Keyrum learns a new type.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,15 @@ use keyrum_authz::{Policy, PolicyKind};
 use serde_json::Value as Json;
 
 use super::document;
-use super::node::{Node, Problem, Result, Value, is_listed};
+use super::node::{Needs, Node, Position, Result, Value, is_listed};
+use super::report::Report;
+
+/// A valid policy.
+pub(super) struct Document {
+    pub(super) text: String,
+    /// The first line of each statement.
+    pub(super) statements: Vec<Position>,
+}
 
 /// Converts a value to JSON, and fails if any part of it is unknown.
 pub(super) fn to_json(node: &Node) -> Result<Json> {
@@ -25,12 +34,8 @@ pub(super) fn to_json(node: &Node) -> Result<Json> {
     })
 }
 
-/// Returns the text of a valid policy, and adds the names of the values that it replaces to `placeholders`.
-pub(super) fn policy_text(
-    node: &Node,
-    kind: PolicyKind,
-    placeholders: &mut BTreeSet<String>,
-) -> Result<String> {
+/// Validates a policy, and reports the values that it replaces or derives.
+pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) -> Result<Document> {
     let mut policy = match &node.value {
         Value::Text(text) => document::parse_value(text, &node.at)?,
         _ => node.clone(),
@@ -39,7 +44,7 @@ pub(super) fn policy_text(
         && let Some(statements) = fields.get_mut("Statement")
     {
         for statement in one_or_many_mut(statements) {
-            fill_statement(statement, placeholders);
+            fill_statement(statement, &mut report.placeholders);
         }
     }
     let text = to_json(&policy)?.to_string();
@@ -48,17 +53,48 @@ pub(super) fn policy_text(
         _ => Ok(()),
     });
     checked.map_err(|error| node.at.problem(format!("the policy is invalid: {error}")))?;
-    Ok(text)
+    report.note_derived(&policy);
+    let statements = policy
+        .find(&["Statement"])
+        .map_or(&[][..], Node::one_or_many);
+    // The lines within a text are not those of the file.
+    let line = |statement: &Node| {
+        if node.text().is_ok() {
+            node.at.clone()
+        } else {
+            statement.at.clone()
+        }
+    };
+    Ok(Document {
+        text,
+        statements: statements.iter().map(line).collect(),
+    })
+}
+
+/// Adds the missing parts of a value to `needs`, except those that a placeholder would replace.
+pub(super) fn add_needs(node: &Node, needs: &mut Needs) {
+    if let Value::Unknown(problem) = &node.value {
+        needs.add(problem);
+    } else if node.find(&["Effect"]).is_some() {
+        let mut statement = node.clone();
+        fill_statement(&mut statement, &mut BTreeSet::new());
+        statement
+            .children()
+            .for_each(|field| add_needs(field, needs));
+    } else {
+        node.children().for_each(|child| add_needs(child, needs));
+    }
+}
+
+/// Returns the items of a list, or else the value as the only item.
+pub(super) fn json_items(value: &Json) -> &[Json] {
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// Returns whether a valid policy has a Deny that is not limited to the actions of other services.
 pub(super) fn may_deny(text: &str) -> bool {
-    let one_or_many = |value: &Json| {
-        value
-            .as_array()
-            .cloned()
-            .unwrap_or_else(|| vec![value.clone()])
-    };
     let is_other = |action: &Json| {
         action
             .as_str()
@@ -66,8 +102,8 @@ pub(super) fn may_deny(text: &str) -> bool {
             .is_some_and(|(service, _)| is_other_service(service))
     };
     let policy: Json = serde_json::from_str(text).unwrap_or_default();
-    one_or_many(&policy["Statement"]).iter().any(|statement| {
-        statement["Effect"] != "Allow" && !one_or_many(&statement["Action"]).iter().all(is_other)
+    json_items(&policy["Statement"]).iter().any(|statement| {
+        statement["Effect"] != "Allow" && !json_items(&statement["Action"]).iter().all(is_other)
     })
 }
 
@@ -84,30 +120,30 @@ fn one_or_many_mut(node: &mut Node) -> &mut [Node] {
 /// Replaces the unknown values of a statement that cannot change a decision.
 fn fill_statement(statement: &mut Node, placeholders: &mut BTreeSet<String>) {
     let never_applies = never_applies(statement);
-    let mut replace = |problem: &Problem| {
-        let name = problem.missing.as_ref().map_or("", |missing| &missing.name);
+    let mut replace = |node: &Node| {
+        let name = node.first_unstated().unwrap_or_default();
         placeholders.insert(name.to_owned());
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), ".");
-        problem.at.text(format!("arn:aws:placeholder:::{name}"))
+        node.at.text(format!("arn:aws:placeholder:::{name}"))
     };
     let Value::Map(fields) = &mut statement.value else {
         return;
     };
     for (name, field) in fields {
-        let Some(unknown) = field.first_unknown() else {
+        if field.first_unstated().is_none() {
             continue;
-        };
+        }
         match name.as_str() {
             "Condition" if never_applies => {
-                let test = field.at.map([("keyrum:Placeholder", replace(unknown))]);
+                let test = field.at.map([("keyrum:Placeholder", replace(field))]);
                 *field = field.at.map([("StringEquals", test)]);
             }
             "Resource" | "NotResource" => {
                 for entry in one_or_many_mut(field) {
-                    if let Value::Unknown(problem) = &entry.value
-                        && (never_applies || is_other_services_arn(problem))
+                    if entry.first_unstated().is_some()
+                        && (never_applies || is_other_services_arn(entry))
                     {
-                        *entry = replace(problem);
+                        *entry = replace(entry);
                     }
                 }
             }
@@ -128,11 +164,14 @@ fn never_applies(statement: &Node) -> bool {
     actions.is_some_and(|actions| actions.iter().all(is_other_action))
 }
 
-fn is_other_services_arn(unknown: &Problem) -> bool {
-    let prefix = unknown
-        .missing
-        .as_ref()
-        .map_or("", |missing| &missing.prefix);
+fn is_other_services_arn(node: &Node) -> bool {
+    let prefix = match &node.value {
+        Value::Unknown(problem) => problem
+            .missing
+            .as_ref()
+            .map_or("", |missing| &missing.prefix),
+        _ => node.text().unwrap_or_default(),
+    };
     matches!(prefix.split(':').collect::<Vec<_>>()[..], ["arn", _, service, _, ..] if is_other_service(service))
 }
 

@@ -4,10 +4,11 @@ use std::fmt::Display;
 
 use keyrum_types::KeyId;
 
+use super::derived::derive;
 use super::document;
 use super::functions::Scope;
-use super::node::{Node, Position, Result, Value};
-use super::stacks::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, Resource, USER};
+use super::node::{Needs, Node, Position, Problem, Result, Value};
+use super::stacks::{GROUP, KEY, MANAGED_POLICY, REPLICA_KEY, ROLE, Resource, SamOwner, USER};
 
 /// The name and ARN of a role, user, group or managed policy.
 pub(super) struct IamName {
@@ -25,11 +26,29 @@ impl<'a> Scope<'a> {
 
     /// Evaluates one property of a resource. The role of a SAM function also has those of `Globals`.
     pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<Node>> {
-        let global = self.stack.template.find(&["Globals", "Function", name]);
-        let global = global.filter(|_| resource.is_function_role);
+        let global = self.global(resource, name);
         let node = resource.node.find(&["Properties", name]).or(global);
         let node = node.map(|node| self.evaluate(node)).transpose()?;
         Ok(node.filter(|node| !node.is_null()))
+    }
+
+    /// Returns a property in `Globals` that applies to the role of a SAM function.
+    pub(super) fn global(self, resource: &Resource, name: &str) -> Option<&'a Node> {
+        let ignored = resource
+            .node
+            .find(&["IgnoreGlobals"])
+            .map_or(&[][..], Node::one_or_many);
+        let is_ignored = ignored
+            .iter()
+            .any(|entry| entry.text().is_ok_and(|text| text == "*" || text == name));
+        let global = self.stack.template.find(&["Globals", "Function", name]);
+        global.filter(|_| resource.sam_owner == Some(SamOwner::Function) && !is_ignored)
+    }
+
+    fn text_property(self, resource: &Resource, name: &str) -> Result<Option<String>> {
+        self.property(resource, name)?
+            .map(|node| node.text().map(str::to_owned))
+            .transpose()
     }
 
     /// Returns the scope and the resource that create this stack, if it is nested.
@@ -69,8 +88,7 @@ impl<'a> Scope<'a> {
                     target.account, target.name
                 )
             }
-            "AWS::URLSuffix" if partition == "aws-cn" => "amazonaws.com.cn".to_owned(),
-            "AWS::URLSuffix" => "amazonaws.com".to_owned(),
+            "AWS::URLSuffix" => target.url_suffix().to_owned(),
             _ => {
                 if let Some(definition) = self.stack.template.find(&["Parameters", name]) {
                     return self.parameter(name, definition, at);
@@ -101,10 +119,22 @@ impl<'a> Scope<'a> {
         });
         let passed = passed.transpose()?.filter(|value| !value.is_null());
         let value = match (passed, definition.get("Default")?) {
-            _ if is_stored => self.supplied_or(name, "is stored in Parameter Store", at)?,
+            (passed, default) if is_stored => {
+                let path = passed
+                    .as_ref()
+                    .or(default)
+                    .and_then(|path| path.text().ok());
+                let stored = || self.stored_parameter(path?, name);
+                self.supplied_or(name, "is stored in Parameter Store", at)
+                    .or_else(|problem| stored().ok_or(problem))?
+            }
             (Some(passed), _) => passed,
             (None, Some(default)) if self.supplied(name).is_none() => at.text(default.text()?),
             (None, _) => self.supplied_or(name, "is a parameter without a default", at)?,
+        };
+        let value = Node {
+            at: at.clone(),
+            ..value
         };
         let text = value.text()?;
         let is_list = kind.contains("List");
@@ -124,10 +154,14 @@ impl<'a> Scope<'a> {
         }
         let list = || {
             at.node(Value::List(
-                items.iter().map(|item| at.text(*item)).collect(),
+                items.iter().map(|item| value.with_text(*item)).collect(),
             ))
         };
-        Ok(if is_list { list() } else { at.text(text) })
+        Ok(if is_list {
+            list()
+        } else {
+            value.with_text(text)
+        })
     }
 
     /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty.
@@ -138,6 +172,12 @@ impl<'a> Scope<'a> {
         name: &str,
         at: &Position,
     ) -> Result<Node> {
+        // Earlier versions asked for the role of a state machine, and key policies still name the supplied one.
+        if resource.sam_owner == Some(SamOwner::StateMachine)
+            && let Some(text) = self.supplied(name)
+        {
+            return Ok(at.text(text));
+        }
         let kind = resource.kind.as_str();
         let is_loaded = [KEY, REPLICA_KEY, ROLE, USER, GROUP, MANAGED_POLICY].contains(&kind);
         if is_loaded && !self.is_deployed(&resource.node)? {
@@ -211,6 +251,33 @@ impl<'a> Scope<'a> {
                 }
             }
         }
+        let missing = self.missing_attribute(resource, attribute, name, at);
+        match derive(&self.stack.target, resource, attribute, |name| {
+            self.text_property(resource, name)
+        }) {
+            Ok(Some(text)) => Ok(Node {
+                derived_from: Some(name.into()),
+                ..at.text(text)
+            }),
+            // Ask for the parameter that names the resource, as a deployment would.
+            Err(mut cause) if cause.missing.is_some() => {
+                if let Some((cause, own)) = cause.missing.as_mut().zip(missing.missing) {
+                    (cause.name, cause.prefix, cause.pattern) = (own.name, own.prefix, own.pattern);
+                }
+                Err(cause)
+            }
+            // The properties of a skipped resource may use functions that Keyrum lacks.
+            Ok(None) | Err(_) => Err(missing),
+        }
+    }
+
+    fn missing_attribute(
+        self,
+        resource: &Resource,
+        attribute: &str,
+        name: &str,
+        at: &Position,
+    ) -> Problem {
         // A resource's own ARN names its service, even if the rest is unknown. A custom resource can return any ARN.
         let prefix = match resource.kind.split("::").collect::<Vec<_>>()[..] {
             ["AWS", "CloudFormation", _] => String::new(),
@@ -223,17 +290,66 @@ impl<'a> Scope<'a> {
             }
             _ => String::new(),
         };
-        Err(at.missing(
+        at.missing(
             name,
             &format!(
                 "belongs to a skipped {}, and could change a KMS decision here",
                 resource.kind
             ),
             prefix,
-        ))
+        )
     }
 
-    fn output(self, name: &str, at: &Position) -> Result<Node> {
+    /// Returns the value of `{{resolve:NAME}}`, if the user or a loaded stack supplies it.
+    ///
+    /// Deviation: `output:STACK.OUTPUT` is Keyrum's own form. In a parameter, it replaces the script that would pass one
+    /// stack's output to the next.
+    pub(super) fn dynamic_reference(self, name: &str, at: &Position) -> Result<Option<Node>> {
+        if let Some(text) = self.supplied(name) {
+            return Ok(Some(at.text(text)));
+        }
+        let Some(output) = name.strip_prefix("output:") else {
+            return Ok(name
+                .strip_prefix("ssm:")
+                .and_then(|path| self.stored_parameter(path, name)));
+        };
+        let (stack, output) = output.split_once('.').unwrap_or((output, ""));
+        let is_named = |scope: &Scope<'_>| {
+            let target = &scope.stack.target;
+            stack == target.name
+                || stack.split_once('@') == Some((&target.name, target.region.as_str()))
+        };
+        match Vec::from_iter(self.evaluator.scopes().filter(is_named))[..] {
+        [scope] => scope.output(output, at).map(Some),
+        _ => Err(at.problem(format!("{name} must name exactly one loaded stack, as in output:STACK.OUTPUT or output:STACK@REGION.OUTPUT"))),
+    }
+    }
+
+    /// Returns the value of the `AWS::SSM::Parameter` at `path`, if exactly one in this account and Region has it.
+    fn stored_parameter(self, path: &str, name: &str) -> Option<Node> {
+        if self.evaluator.is_searching.replace(true) {
+            return None;
+        }
+        let found = Vec::from_iter(self.evaluator.resources().filter(|(scope, resource)| {
+            resource.kind == "AWS::SSM::Parameter"
+                && scope.stack.target.place() == self.stack.target.place()
+                && scope
+                    .text_property(resource, "Name")
+                    .is_ok_and(|name| name.as_deref() == Some(path))
+                && scope.is_deployed(&resource.node).unwrap_or(false)
+        }));
+        self.evaluator.is_searching.set(false);
+        let [(scope, resource)] = found[..] else {
+            return None;
+        };
+        let text = scope.text_property(resource, "Value").ok()??;
+        Some(Node {
+            derived_from: Some(name.into()),
+            ..resource.node.at.text(text)
+        })
+    }
+
+    pub(super) fn output(self, name: &str, at: &Position) -> Result<Node> {
         match self.stack.template.find(&["Outputs", name]) {
             Some(output) if self.is_deployed(output)? => self.evaluate(output.require("Value")?),
             _ => Err(at.problem(format!(
@@ -271,9 +387,10 @@ impl<'a> Scope<'a> {
 
     /// Evaluates `Fn::ImportValue`, which sees the exports of its own account and Region.
     pub(super) fn import(self, name: &str, at: &Position) -> Result<Node> {
-        let place = |scope: Scope<'a>| (scope.stack.target.account, &scope.stack.target.region);
+        let mut needs = Needs::default();
         let is_other = |scope: &Scope<'a>| {
-            place(*scope) == place(self) && !std::ptr::eq(scope.stack, self.stack)
+            scope.stack.target.place() == self.stack.target.place()
+                && !std::ptr::eq(scope.stack, self.stack)
         };
         for scope in self
             .evaluator
@@ -288,7 +405,10 @@ impl<'a> Scope<'a> {
                 self.charge(at, 1)?;
                 let is_match = match &export.value {
                     Value::Text(text) => text == name,
-                    _ => scope.text(export).is_ok_and(|text| text == name),
+                    _ => scope
+                        .text(export)
+                        .inspect_err(|problem| needs.add(problem))
+                        .is_ok_and(|text| text == name),
                 };
                 if is_match && scope.is_deployed(output)? {
                     return scope.evaluate(output.require("Value")?);
@@ -300,6 +420,7 @@ impl<'a> Scope<'a> {
             "is not exported by a loaded stack of this account and Region",
             at,
         )
+        .map_err(|problem| problem.needing(needs.conditional()))
     }
 
     pub(super) fn key_id(self, resource: &Resource) -> Result<KeyId> {
@@ -336,13 +457,9 @@ impl<'a> Scope<'a> {
             _ => ("ManagedPolicyName", "policy", "ANPA"),
         };
         let target = &self.stack.target;
-        let text = |name| {
-            self.property(resource, name)?
-                .map(|node| node.text().map(str::to_owned))
-                .transpose()
-        };
+        let text = |name| self.text_property(resource, name);
         let name = text(name_property)?.unwrap_or_else(|| target.generated_name(&resource.id));
-        let path = text(if resource.is_function_role {
+        let path = text(if resource.sam_owner.is_some() {
             "RolePath"
         } else {
             "Path"

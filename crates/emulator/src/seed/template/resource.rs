@@ -3,10 +3,31 @@
 use std::collections::BTreeMap;
 
 use super::functions::Scope;
-use super::node::{Node, Result, Value};
+use super::node::{Node, Result, Value, is_listed};
+use super::report::Report;
 use super::stacks::Resource;
 
 const ATTRIBUTES: &str = "Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata CreationPolicy UpdatePolicy";
+
+/// Checks the fields beside a resource's `Type`. CloudFormation ignores two others, and SAM ignores all others.
+pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Result<()> {
+    let is_sam = resource.sam_owner.is_some();
+    for (name, field) in resource.node.map()? {
+        if is_listed(ATTRIBUTES, name) || is_sam && is_listed("Connectors IgnoreGlobals", name) {
+            continue;
+        }
+        if !is_sam && !is_listed("Description Version", name) {
+            return Err(field.unknown_field(name, ATTRIBUTES));
+        }
+        report.warn(
+            &field.at,
+            format!(
+                "`{name}` beside `Type` has no effect; move it into `Properties`, or remove it"
+            ),
+        );
+    }
+    Ok(())
+}
 
 /// A resource that Keyrum loads.
 pub(super) struct Evaluated<'a> {
@@ -18,7 +39,6 @@ pub(super) struct Evaluated<'a> {
 impl<'a> Evaluated<'a> {
     /// Evaluates a resource's properties, which must be among `known`.
     pub(super) fn new(scope: Scope<'a>, resource: &'a Resource, known: &str) -> Result<Self> {
-        resource.node.check_fields(ATTRIBUTES)?;
         let empty = resource.node.at.node(Value::Null);
         let properties = resource.node.get("Properties")?.unwrap_or(&empty);
         properties.check_fields(known)?;

@@ -1,14 +1,15 @@
-//! Builds the execution role that SAM generates for a function, as far as it concerns KMS.
+//! Builds the execution role that SAM generates for a function or a state machine, as far as it concerns KMS.
 //!
-//! Source: AWS SAM Developer Guide, "AWS::Serverless::Function" and "AWS SAM policy templates".
+//! Source: AWS SAM Developer Guide, "AWS::Serverless::Function", "AWS::Serverless::StateMachine" and
+//! "AWS SAM policy templates".
 
 use keyrum_state::aws_policies;
 
 use super::functions::Scope;
 use super::node::{Map, Node, Result, Value, is_listed};
 use super::report::Report;
-use super::resource::Evaluated;
-use super::stacks::Resource;
+use super::resource::{Evaluated, check_attributes};
+use super::stacks::{Resource, SamOwner};
 
 /// The policy templates that have no action of KMS, STS or IAM.
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
@@ -21,58 +22,88 @@ const FUNCTION_PROPERTIES: &str = "Architectures AssumeRolePolicyDocument AutoPu
     PublishToLatestPublished RecursiveLoop ReservedConcurrentExecutions Role RolePath Runtime RuntimeManagementConfig \
     SnapStart SourceKMSKeyArn Tags TenancyConfig Timeout Tracing VersionDeletionPolicy VersionDescription VpcConfig";
 
-const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
-    {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["lambda.amazonaws.com"]}}]}"#;
+const STATE_MACHINE_PROPERTIES: &str = "AutoPublishAlias Definition DefinitionSubstitutions DefinitionUri \
+    DeploymentPreference Events Logging Name PermissionsBoundary Policies PropagateTags Role RolePath Tags Tracing Type \
+    UseAliasAsEventTarget";
 
-/// Returns a function's role with the properties of an `AWS::IAM::Role`, or `None` if the function names its own role.
-pub(super) fn function_role<'a>(
+const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
+    {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["SERVICE.amazonaws.com"]}}]}"#;
+
+/// Returns a generated role with the properties of an `AWS::IAM::Role`, or `None` if its owner names its own role.
+pub(super) fn role<'a>(
     scope: Scope<'a>,
     resource: &'a Resource,
+    owner: SamOwner,
     report: &mut Report,
 ) -> Result<Option<Evaluated<'a>>> {
     let at = &resource.node.at;
     if scope.property(resource, "Role")?.is_some() {
         return Ok(None);
     }
-    resource.node.check_fields("Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata Connectors")?;
-    let globals = scope.stack.template.find(&["Globals", "Function"]);
-    let sources = [globals, resource.node.get("Properties")?];
-    let mut tags = vec![at.map([
-        ("Key", at.text("lambda:createdBy")),
-        ("Value", at.text("SAM")),
-    ])];
-    for source in sources.into_iter().flatten() {
-        for name in source
-            .map()?
-            .keys()
-            .filter(|name| !is_listed(FUNCTION_PROPERTIES, name))
-        {
+    check_attributes(resource, report)?;
+    let (noun, known, service, tag) = match owner {
+        SamOwner::Function => (
+            "function",
+            FUNCTION_PROPERTIES,
+            "lambda",
+            "lambda:createdBy",
+        ),
+        SamOwner::StateMachine => (
+            "state machine",
+            STATE_MACHINE_PROPERTIES,
+            "states",
+            "stateMachine:createdBy",
+        ),
+    };
+    let globals = scope
+        .stack
+        .template
+        .find(&["Globals", "Function"])
+        .filter(|_| owner == SamOwner::Function);
+    for source in [globals, resource.node.get("Properties")?]
+        .into_iter()
+        .flatten()
+    {
+        for name in source.map()?.keys().filter(|name| !is_listed(known, name)) {
             report.skip(
                 resource,
-                &format!("only the function's unknown property {name}"),
+                &format!("only the {noun}'s unknown property {name}"),
             );
         }
-        if let Some(node) = source.get("Tags")? {
-            let tag = |(name, value): (&String, &Node)| {
-                value
-                    .at
-                    .map([("Key", at.text(name)), ("Value", value.clone())])
-            };
-            tags.extend(scope.evaluate(node)?.map()?.iter().map(tag));
+    }
+    let mut tags = vec![at.map([("Key", at.text(tag)), ("Value", at.text("SAM"))])];
+    for node in [
+        scope.global(resource, "Tags"),
+        resource.node.find(&["Properties", "Tags"]),
+    ]
+    .into_iter()
+    .flatten()
+    {
+        let tag = |(name, value): (&String, &Node)| {
+            value
+                .at
+                .map([("Key", at.text(name)), ("Value", value.clone())])
+        };
+        let node = scope.evaluate(node)?;
+        match node.value {
+            Value::Unknown(_) => tags.push(node),
+            _ => tags.extend(node.map()?.iter().map(tag)),
         }
     }
+    let path = scope.property(resource, "RolePath")?;
     let (inline, attached) = policies(scope, resource)?;
     let trust = scope.property(resource, "AssumeRolePolicyDocument")?;
     let boundary = scope.property(resource, "PermissionsBoundary")?;
     let properties = at.map([
         (
             "AssumeRolePolicyDocument",
-            trust.unwrap_or_else(|| at.text(DEFAULT_TRUST)),
+            trust.unwrap_or_else(|| at.text(DEFAULT_TRUST.replace("SERVICE", service))),
         ),
         (
             "PermissionsBoundary",
             boundary.unwrap_or_else(|| at.node(Value::Null)),
         ),
+        ("Path", path.unwrap_or_else(|| at.node(Value::Null))),
         ("Policies", at.node(Value::List(inline))),
         ("ManagedPolicyArns", at.node(Value::List(attached))),
         ("Tags", at.node(Value::List(tags))),
@@ -90,6 +121,7 @@ fn policies(scope: Scope<'_>, resource: &Resource) -> Result<(Vec<Node>, Vec<Nod
     let entries = scope.property(resource, "Policies")?;
     for entry in entries.iter().flat_map(Node::one_or_many) {
         match &entry.value {
+            Value::Unknown(_) => attached.push(entry.clone()),
             Value::Text(arn) if arn.starts_with("arn:") => attached.push(entry.clone()),
             Value::Text(name) => {
                 let known = aws_policies().iter().find(|known| known.name == name);
@@ -148,6 +180,9 @@ fn expand_template(scope: Scope<'_>, entry: &Map) -> Result<Vec<Node>> {
 
 /// Returns a policy that allows KMS actions on a key ID in the stack's account and Region.
 fn allow(scope: Scope<'_>, actions: &str, key_id: &Node) -> Result<Node> {
+    if matches!(key_id.value, Value::Unknown(_)) {
+        return Ok(key_id.clone());
+    }
     let at = &key_id.at;
     let actions = actions
         .split(' ')

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use keyrum_types::{AccountId, Region};
 use twox_hash::XxHash3_128;
 
-use super::document;
+use super::document::{self, Reader};
 use super::node::{Node, Position, Result, Value, is_listed};
 use super::overrides::Overrides;
 
-/// The number of templates and manifests that are read, which also ends a template that includes itself.
+/// The number of templates and manifests that are read.
 const FILES_MAX: usize = 500;
 const SECTIONS: &str = "AWSTemplateFormatVersion Description Metadata Parameters Rules Mappings Conditions Transform Globals Hooks Resources Outputs";
 
@@ -33,6 +34,9 @@ pub(super) struct Target {
 
 pub(super) struct Stack {
     pub(super) target: Target,
+    /// The index of the seed file from which the stack comes.
+    pub(super) source: usize,
+    /// All sections except `Resources`.
     pub(super) template: Node,
     pub(super) resources: BTreeMap<String, Resource>,
     /// For a nested stack, the index of its parent and its logical ID there.
@@ -45,14 +49,57 @@ pub(super) struct Resource {
     pub(super) id: String,
     pub(super) kind: String,
     /// The definition, with `Type`, `Condition` and `Properties`.
-    pub(super) node: Node,
+    pub(super) node: Rc<Node>,
     /// The index of the nested stack that the resource creates, if its template is a local file.
     pub(super) child: Option<usize>,
-    /// Whether this is a role that SAM generates. Its properties are then those of the function.
-    pub(super) is_function_role: bool,
+    /// Set for a role that SAM generates. Its definition is then that of its owner.
+    pub(super) sam_owner: Option<SamOwner>,
+}
+
+/// A resource type for which SAM generates a role.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SamOwner {
+    Function,
+    StateMachine,
 }
 
 impl Target {
+    /// Returns the account and Region, within which the names of stacks and exports are unique.
+    pub(super) fn place(&self) -> (AccountId, &Region) {
+        (self.account, &self.region)
+    }
+
+    pub(super) fn is_same_stack(&self, other: &Self) -> bool {
+        self.name == other.name && self.place() == other.place()
+    }
+
+    pub(super) fn url_suffix(&self) -> &'static str {
+        match self.region.partition() {
+            "aws-cn" => "amazonaws.com.cn",
+            _ => "amazonaws.com",
+        }
+    }
+
+    /// Applies the pseudo parameters that the user has set, and returns whether they include the stack's name.
+    pub(super) fn apply(&mut self, overrides: &Overrides<'_>, at: &Position) -> Result<bool> {
+        let get = |name| overrides.get(&self.name, name);
+        let [region, account, name] = ["AWS::Region", "AWS::AccountId", "AWS::StackName"].map(get);
+        if let Some(region) = region {
+            self.region = at
+                .text(region)
+                .parse("a Region in --seed-parameter AWS::Region")?;
+        }
+        if let Some(account) = account {
+            self.account = at
+                .text(account)
+                .parse("12 digits in --seed-parameter AWS::AccountId")?;
+        }
+        if let Some(name) = name {
+            self.name = name.to_owned();
+        }
+        Ok(name.is_some())
+    }
+
     /// Returns the bytes from which a resource's generated ID or name is made. They are the same at every start.
     pub(super) fn hash(&self, id: &str) -> u128 {
         let Self {
@@ -85,6 +132,9 @@ pub(super) struct Loader<'a> {
     pub(super) overrides: &'a Overrides<'a>,
     pub(super) stacks: Vec<Stack>,
     pub(super) files: usize,
+    pub(super) reader: Reader,
+    /// The index of the seed file that is being read.
+    pub(super) source: usize,
 }
 
 impl Loader<'_> {
@@ -92,10 +142,10 @@ impl Loader<'_> {
         self.files += 1;
         if self.files > FILES_MAX {
             return Err(named_at.problem(format!(
-                "more than {FILES_MAX} files are included; check that no template includes itself"
+                "more than {FILES_MAX} files are included; load only the stacks that have keys or roles"
             )));
         }
-        document::read(file, named_at)
+        self.reader.parse(file, &document::read(file, named_at)?)
     }
 
     /// Adds the stacks of a cloud assembly, which is the directory that `cdk synth` writes.
@@ -114,7 +164,9 @@ impl Loader<'_> {
             } else if kind == "aws:cloudformation:stack" {
                 let file = artifact.require("properties")?.require("templateFile")?;
                 let template = self.read(&dir.join(file.text()?), &file.at)?;
-                self.add_stack(template, target_of(id, artifact, defaults)?, None)?;
+                let mut target = target_of(id, artifact, defaults)?;
+                target.apply(self.overrides, &template.at)?;
+                self.add_stack(template, target, None)?;
             }
         }
         Ok(())
@@ -123,14 +175,14 @@ impl Loader<'_> {
     /// Adds a stack and its nested stacks, and returns its index.
     pub(super) fn add_stack(
         &mut self,
-        template: Node,
-        mut target: Target,
+        mut template: Node,
+        target: Target,
         parent: Option<(usize, String)>,
     ) -> Result<usize> {
         check_sections(&template)?;
-        self.override_target(&mut target, &template.at, parent.is_some())?;
+        self.check_name(&target, &template.at)?;
         let index = self.stacks.len();
-        let resources = resources_of(&template, index)?;
+        let resources = take_resources(&mut template, index)?;
         let nested = resources.values().filter_map(|resource| {
             Some((
                 resource.id.clone(),
@@ -141,12 +193,14 @@ impl Loader<'_> {
         let nested: Vec<_> = nested.collect();
         self.stacks.push(Stack {
             target: target.clone(),
+            source: self.source,
             template,
             resources,
             parent,
         });
         for (id, file, at) in nested {
             let name = format!("{}-{id}", target.name);
+            self.check_nesting(index, &file, &at)?;
             let template = self.read(&file, &at)?;
             let child = self.add_stack(
                 template,
@@ -162,21 +216,32 @@ impl Loader<'_> {
         Ok(index)
     }
 
-    /// Applies the pseudo parameters that the user has set. A nested stack follows its parent.
-    fn override_target(&self, target: &mut Target, at: &Position, is_nested: bool) -> Result<()> {
-        if is_nested {
-            return Ok(());
-        }
-        let stack = target.name.clone();
-        let get = |name| self.overrides.get(&stack, name).map(|text| at.text(text));
-        if let Some(region) = get("AWS::Region") {
-            target.region = region.parse("a Region in --seed-parameter AWS::Region")?;
-        }
-        if let Some(account) = get("AWS::AccountId") {
-            target.account = account.parse("12 digits in --seed-parameter AWS::AccountId")?;
-        }
-        if let Some(name) = get("AWS::StackName") {
-            target.name = name.text()?.to_owned();
+    /// Rejects a stack that another seed file has too, because the two would share their keys.
+    fn check_name(&self, target: &Target, at: &Position) -> Result<()> {
+        let is_rival =
+            |other: &&Stack| other.source != self.source && other.target.is_same_stack(target);
+        match self.stacks.iter().find(is_rival) {
+        Some(other) => Err(at.problem(format!(
+            "{} also defines the stack {} in {}; give each its own name or Region, as in --seed-file STACK@REGION=FILE",
+            other.template.at.file.display(), target.name, target.region
+        ))),
+        None => Ok(()),
+    }
+    }
+
+    /// Rejects a nested template that is also that of the stack `parent`, or of a stack around it.
+    fn check_nesting(&self, parent: usize, file: &Path, at: &Position) -> Result<()> {
+        let outer = |stack: &&Stack| Some(&self.stacks[stack.parent.as_ref()?.0]);
+        let stacks = std::iter::successors(Some(&self.stacks[parent]), outer);
+        let mut files = stacks.filter_map(|stack| stack.template.at.file.canonicalize().ok());
+        if file
+            .canonicalize()
+            .is_ok_and(|file| files.any(|outer| outer == file))
+        {
+            return Err(at.problem(format!(
+                "{} includes itself through this nested stack; name another template",
+                file.display()
+            )));
         }
         Ok(())
     }
@@ -230,17 +295,32 @@ fn check_sections(template: &Node) -> Result<()> {
 const USE_PROCESSED: &str =
     "load the template that `aws cloudformation get-template --template-stage Processed` returns";
 
-/// Lists a template's resources, with the role that SAM generates for each function that may need one.
-fn resources_of(template: &Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
+/// Moves the resources out of a template, and adds the roles that SAM may generate.
+fn take_resources(template: &mut Node, stack: usize) -> Result<BTreeMap<String, Resource>> {
     let mut resources = BTreeMap::new();
-    for (id, node) in template.entries_of("Resources")? {
+    let section = match &mut template.value {
+        Value::Map(sections) => sections
+            .remove("Resources")
+            .filter(|section| !section.is_null()),
+        _ => None,
+    };
+    let definitions = match section {
+        Some(Node {
+            value: Value::Map(definitions),
+            ..
+        }) => definitions,
+        Some(other) => return Err(other.expected("a mapping")),
+        None => BTreeMap::new(),
+    };
+    for (id, node) in definitions {
+        let node = Rc::new(node);
         if id.starts_with("Fn::") {
             return Err(node
                 .at
                 .problem(format!("Keyrum cannot expand {id}; {USE_PROCESSED}")));
         }
         let kind = node.require("Type")?.text()?;
-        let mut add = |id: String, kind: &str, is_function_role| {
+        let mut add = |id: String, kind: &str, sam_owner| {
             let (kind, node, child) = (kind.to_owned(), node.clone(), None);
             resources.insert(
                 id.clone(),
@@ -250,17 +330,20 @@ fn resources_of(template: &Node, stack: usize) -> Result<BTreeMap<String, Resour
                     kind,
                     node,
                     child,
-                    is_function_role,
+                    sam_owner,
                 },
             );
         };
-        add(id.clone(), kind, false);
+        add(id.clone(), kind, None);
         let role = node.find(&["Properties", "Role"]);
-        if kind == "AWS::Serverless::Function"
-            && role.is_none_or(|role| role.find(&["Fn::If"]).is_some())
-        {
+        let owner = match kind {
+            "AWS::Serverless::Function" => Some(SamOwner::Function),
+            "AWS::Serverless::StateMachine" => Some(SamOwner::StateMachine),
+            _ => None,
+        };
+        if owner.is_some() && role.is_none_or(|role| role.find(&["Fn::If"]).is_some()) {
             // A resource of the template with this ID sorts later, and so replaces the generated role.
-            add(format!("{id}Role"), ROLE, true);
+            add(format!("{id}Role"), ROLE, owner);
         }
     }
     Ok(resources)

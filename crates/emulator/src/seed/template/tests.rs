@@ -1,5 +1,7 @@
 //! Tests the translation of templates, without a cluster.
 
+use std::path::Path;
+
 use super::*;
 
 /// Translates a template or directory, and returns the report, seeds and policies as text, or else the error.
@@ -12,13 +14,25 @@ fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
         "111122223333".parse().unwrap(),
         &"us-east-1".parse().unwrap(),
     );
-    let (seeds, deployment) = match translate(path, text, home, &parameters) {
-        Ok(translated) => translated,
-        Err(Problem { at, text, .. }) => {
-            return format!("{}:{}: {text}", at.file.display(), at.line);
-        }
-    };
+    let source = SeedSource::from(path.to_owned());
+    let sources = [TemplateSource {
+        source: &source,
+        text: text.map(str::to_owned),
+    }];
+    let (seeds, deployment) =
+        match translate(&sources, home, &parameters, &mut StackFiles::default()) {
+            Ok(translated) => translated,
+            Err(Problem { at, text, .. }) => {
+                return format!("{}:{}: {text}", at.file.display(), at.line);
+            }
+        };
     let mut text = deployment.report;
+    for (at, warning) in deployment.catalog.warnings {
+        text += &format!("warning on line {}: {warning}\n", at.line);
+    }
+    for (arn, at) in deployment.catalog.unknown_principals {
+        text += &format!("warning on line {}: unknown {arn}\n", at.line);
+    }
     for (_, seed) in seeds {
         let days = seed.rotation.map(|rotation| rotation.period.days());
         text += &format!(
@@ -380,4 +394,211 @@ Resources:
         &[],
         &["arn:aws:iam::111122223333:oidc-provider/ci.example.com"],
     );
+}
+
+/// Catches a wrong name or ARN of a skipped resource, and a pattern in the table that cannot be expanded.
+#[test]
+fn skipped_resources_have_names_and_arns() {
+    let check_attribute = |kind: &str, properties: &str, reference: &str, expected: &str| {
+        let key = with_key(&format!(
+            "Tags: [{{Key: T, Value: !Sub '${{{reference}}}'}}]"
+        ));
+        check(
+            &format!("{key}\n  It: {{Type: AWS::{kind}, Properties: {{{properties}}}}}"),
+            &[],
+            &[expected],
+        );
+    };
+    for (kind, properties, reference, expected) in [
+        (
+            "SNS::Topic",
+            "TopicName: !Ref Stage",
+            "It",
+            "(T, arn:aws:sns:us-east-1:111122223333:dev)",
+        ),
+        ("SQS::Queue", "FifoQueue: true", "It.Arn", ".fifo)"),
+        ("S3::Bucket", "", "It.Arn", "(T, arn:aws:s3:::app-it-"),
+        (
+            "Events::Rule",
+            "Name: r, EventBusName: b",
+            "It.Arn",
+            ":rule/b/r)",
+        ),
+        (
+            "S3::Bucket",
+            "BucketName: !Ref Required",
+            "It",
+            "'Required=VALUE'",
+        ),
+        ("S3::Bucket", "BucketName: !Ref It", "It", "'It=VALUE'"),
+        ("S3::Bucket", "", "It.Arm", "'It.Arm=VALUE'"),
+    ] {
+        check_attribute(kind, properties, reference, expected);
+    }
+    for row in include_str!("derived_values.txt")
+        .lines()
+        .filter(|row| !row.starts_with('#'))
+    {
+        let columns: Vec<_> = row.split(' ').collect();
+        for attribute in columns[2..]
+            .iter()
+            .filter_map(|column| column.split([',', '=']).next())
+        {
+            check_attribute(
+                columns[0],
+                "",
+                &format!("It.{attribute}").replace(".Ref", ""),
+                "(T, ",
+            );
+        }
+    }
+}
+
+/// Catches a missing value that only a later start reports, and a request for a value that decides nothing.
+#[test]
+fn all_missing_values_are_listed_at_once() {
+    let template = "Parameters: {A: &p {Type: String}, B: *p, C: *p, D: *p, E: *p, Harmless: *p}
+Conditions: {Same: !Equals [!Ref A, !Ref B]}
+Resources:
+  Key: {Type: AWS::KMS::Key, Condition: Same, Properties: {Description: !Ref Harmless, Enabled: !ImportValue F}}
+  Fn:
+    Type: AWS::Serverless::Function
+    Properties:
+      PermissionsBoundary: arn:aws:iam::111122223333:policy/limit
+      Tags: {one: '{{resolve:ssm:g}}{{resolve:ssm:h}}', two: !If [Same, x, !Ref E]}
+      Policies:
+        - KMSDecryptPolicy: {KeyId: !Sub '${C}${D}'}
+        - Statement: {Effect: Allow, Action: 's3:*', Resource: !Ref Harmless}";
+    check(
+        template,
+        &[],
+        &[
+            "9 values are missing",
+            "app.yaml, line 11: D is a parameter",
+        ],
+    );
+    let limit = "arn:aws:iam::111122223333:policy/limit={Statement: {Effect: Allow, Action: '*', Resource: '*'}}";
+    let values = [
+        "A=1", "B=2", "C=c", "D=d", "E=e", "F=true", "ssm:g=g", "ssm:h=h", limit,
+    ];
+    check(template, &values, &["key/cd", "one: gh"]);
+}
+
+/// Catches a form that AWS's tools accept, but that is rejected, misread or accepted silently.
+#[test]
+fn irregular_forms_load_with_a_warning() {
+    let template = r#"Resources:
+  Key:
+    Type: AWS::KMS::Key
+    Description: é
+    Properties:
+      Enabled: true
+      Enabled: false
+      Tags:
+        - Key: 'it''s
+  a
+key'
+          Value: "a \"
+          value""#;
+    check(
+        template,
+        &[],
+        &[
+            "enabled=false",
+            "(it's a key, a  value)",
+            "line 4: `Description`",
+            "line 7: `Enabled`",
+            "line 10: this",
+            "line 13: this",
+        ],
+    );
+    check(
+        &template.replace("Description", "KeyPolicy"),
+        &[],
+        &["app.yaml:4: `KeyPolicy` is unknown"],
+    );
+}
+
+/// Catches a template that AWS would reject but that loads silently, and a warning about one that AWS would deploy.
+#[test]
+fn undeployable_templates_get_a_warning() {
+    let (root, role) = ("!Ref AWS::AccountId", "!GetAtt Role.Arn");
+    let outside = "arn:aws:iam::111122223333:role/outside";
+    for (admin, user, resource, expected) in [
+        (root, role, "'*'", None),
+        (
+            root,
+            "arn:aws:iam::444455556666:role/partner",
+            "!GetAtt Key.Arn",
+            None,
+        ),
+        (
+            outside,
+            role,
+            "'*'",
+            Some("line 7: unknown arn:aws:iam::111122223333:role/outside"),
+        ),
+        (role, root, "'*'", Some("lockout")),
+        ("444455556666", root, "'*'", Some("lockout")),
+        (root, role, "!Sub '${Key.Arn}'", Some("Key -> Role -> Key")),
+    ] {
+        let template = format!("Resources:
+  Key:
+    Type: AWS::KMS::Key
+    Properties:
+      KeyPolicy:
+        Statement:
+          - {{Effect: Allow, Action: 'kms:Put*', Resource: '*', Principal: {{AWS: {admin}}}, Condition: {{Bool: {{'aws:SecureTransport': true}}}}}}
+          - {{Effect: Allow, Action: 'kms:Decrypt', Resource: '*', Principal: {{AWS: {user}}}}}
+  Role:
+    Type: AWS::IAM::Role
+    Properties:
+      AssumeRolePolicyDocument: {{Statement: {{Effect: Allow, Action: 'sts:AssumeRole', Principal: {{AWS: {root}}}}}}}
+      Policies: [{{PolicyName: p, PolicyDocument: {{Statement: {{Effect: Allow, Action: 'kms:*', Resource: {resource}}}}}}}]");
+        let text = describe(Path::new("app.yaml"), Some(&template), &[]);
+        assert_eq!(
+            text.matches("warning").count(),
+            expected.iter().count(),
+            "{text}"
+        );
+        assert!(text.contains(expected.unwrap_or("enabled=true")), "{text}");
+    }
+}
+
+/// Catches a state machine without its role or with a function's globals, a stored placeholder that changes, and a
+/// template that no longer loads because of the role.
+#[test]
+fn a_state_machine_gets_a_role() {
+    let template = "Transform: AWS::Serverless-2016-10-31
+Globals: {Function: {RolePath: /functions/}}
+Resources:
+  Queue: {Type: AWS::SQS::Queue}
+  Flow:
+    Type: AWS::Serverless::StateMachine
+    Properties: {Policies: [KMSEncryptPolicy: {KeyId: abc}, Statement: {Effect: Allow, Action: '*', Resource: !GetAtt Queue.Arn}]}";
+    check(
+        template,
+        &[],
+        &[
+            ":role/app-FlowRole-",
+            "states.amazonaws.com",
+            "stateMachine:createdBy",
+            "key/abc",
+            "arn:aws:placeholder:::Queue.Arn",
+        ],
+    );
+    check(
+        &template.replace("abc", "!ImportValue Key"),
+        &[],
+        &["warning on line 7: the roles of SAM's state machines are not loaded: Key is not"],
+    );
+}
+
+/// Catches a size limit that applies to each nested template separately.
+#[test]
+fn files_share_one_budget() {
+    let text = format!("[&a {}{}]", "x".repeat(10_000), ", *a".repeat(3_000));
+    let mut reader = document::Reader::default();
+    let problem = (0..20).find_map(|_| reader.parse(Path::new("app.yaml"), &text).err());
+    assert!(problem.unwrap().text.contains("too large together"));
 }

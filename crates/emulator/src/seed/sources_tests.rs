@@ -1,0 +1,171 @@
+//! Tests the reading of several seed files, without a cluster.
+
+use keyrum_node::deployment::SeedSource;
+
+use super::*;
+
+const KEY: &str = "Resources: {Key: {Type: AWS::KMS::Key}}";
+
+/// A directory with seed files and a data directory.
+struct Project(tempfile::TempDir);
+
+impl Project {
+    fn new(files: &[(&str, &str)]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("data")).unwrap();
+        for (name, text) in files {
+            let file = dir.path().join(name);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, text).unwrap();
+        }
+        Self(dir)
+    }
+
+    /// Reads the values of `--seed-file`, which are separated by spaces, as a start does.
+    fn read(&self, files: &str, parameters: &[(String, String)]) -> Result<SeedFile, String> {
+        let sources = Vec::from_iter(files.split(' ').map(|text| {
+            let mut source = SeedSource::parse(text.into()).unwrap();
+            source.path = self.0.path().join(source.path);
+            source
+        }));
+        let defaults = SeedDefaults {
+            region: &"us-east-1".parse().unwrap(),
+            regions: &[],
+            policy: &FirstUsePolicy {
+                data: Some(self.0.path().join("data")),
+                is_enabled: true,
+                configured_region: None,
+                nodes: 1,
+            },
+            account: "000000000000".parse().unwrap(),
+            parameters,
+        };
+        let seeds = SeedFile::read_all(&sources, &defaults).map_err(|error| error.to_string())?;
+        seeds.remember_stacks().unwrap();
+        Ok(seeds)
+    }
+
+    /// Checks a part of the stacks' names and the warnings, or of the error.
+    #[track_caller]
+    fn check(&self, files: &str, expected: &str) {
+        let text = self.read(files, &[]).map_or_else(
+            |error| error,
+            |seeds| {
+                let names = seeds
+                    .catalog()
+                    .unwrap()
+                    .stacks
+                    .iter()
+                    .map(|stack| stack.name.as_str());
+                format!(
+                    "<{}> {:?}",
+                    Vec::from_iter(names).join(" "),
+                    seeds.warnings(|_| false)
+                )
+            },
+        );
+        assert!(text.contains(expected), "{expected} is not in:\n{text}");
+    }
+}
+
+/// Catches two services that share a key, and a stack that loses its keys when another file is added or removed.
+#[test]
+fn files_of_one_name_have_separate_stacks() {
+    let other = format!("{KEY}\nDescription: other");
+    let files = [
+        ("a/template.yaml", KEY),
+        ("b/template.yaml", &other),
+        ("a/.aws-sam/build/template.yaml", &other),
+    ];
+    let project = Project::new(&files);
+    project.check("a/template.yaml b/template.yaml", "<a-template b-template>");
+    project.check("b/template.yaml", "<b-template> []");
+    project.check(
+        "x=a/template.yaml x=b/template.yaml",
+        "also defines the stack x",
+    );
+    project.check("x=a/template.yaml x@eu-west-1=a/template.yaml", "<x x> []");
+
+    let project = Project::new(&files);
+    project.check("a/template.yaml", "<template> []");
+    project.check("a/.aws-sam/build/template.yaml", "<template> []");
+    project.check("a/template.yaml", "<template> []");
+    project.check("b/template.yaml", "whose keys this file would share");
+    project.check("b/template.yaml a/template.yaml", "<b-template template>");
+    project.check("template=b/template.yaml", "<template> []");
+}
+
+/// Catches a value that passes between files in only one order, and a replica that lacks its primary key's spec.
+#[test]
+fn files_share_values_in_any_order() {
+    let project = Project::new(&[
+        ("keys.yaml", "Outputs: {Arn: {Value: !GetAtt Key.Arn, Export: {Name: key}}}
+Resources:
+  Key: {Type: AWS::KMS::Key, Properties: {MultiRegion: true, KeySpec: ECC_NIST_P256, KeyUsage: SIGN_VERIFY}}
+  Name: {Type: AWS::SSM::Parameter, Properties: {Name: /alias, Value: alias/app}}"),
+        ("app.yaml", "Resources: {Alias: {Type: AWS::KMS::Alias, Properties: {AliasName: '{{resolve:ssm:/alias}}', TargetKeyId: !ImportValue key}}}"),
+        ("standby.yaml", "Parameters: {Primary: {Type: String}}
+Resources: {Key: {Type: AWS::KMS::ReplicaKey, Properties: {PrimaryKeyArn: !Ref Primary}}}"),
+        ("plain.yaml", "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, spec: ECC_NIST_P256, usage: SIGN_VERIFY, aliases: [alias/app]}]"),
+    ]);
+    for (files, primary) in [
+        (
+            "keys.yaml app.yaml @eu-west-1=standby.yaml",
+            "{{resolve:output:keys.Arn}}",
+        ),
+        (
+            "@eu-west-1=standby.yaml app.yaml keys.yaml",
+            "{{resolve:output:keys@us-east-1.Arn}}",
+        ),
+        (
+            "@eu-west-1=standby.yaml plain.yaml",
+            "arn:aws:kms:us-east-1:000000000000:key/mrk-1234abcd12ab34cd56ef1234567890ab",
+        ),
+    ] {
+        let keys = project
+            .read(files, &[("Primary".into(), primary.into())])
+            .unwrap()
+            .keys;
+        let seed = &keys[0].seed;
+        assert_eq!(
+            (keys.len(), seed.spec.name(), seed.replicas.len()),
+            (1, "ECC_NIST_P256", 1)
+        );
+        assert_eq!(
+            seed.settings.aliases,
+            [AliasName::new("alias/app").unwrap()]
+        );
+    }
+    project.check(
+        "keys.yaml app.yaml plain.yaml",
+        "alias/app is assigned to two keys",
+    );
+    project.check("plain.yaml plain.yaml", "is defined twice");
+    project.check("name=plain.yaml", "remove the stack name");
+}
+
+/// Catches stacks that could not be deployed together, but load without a notice or never finish loading.
+#[test]
+fn dependencies_between_stacks_are_checked() {
+    let stack = |export, import| {
+        format!(
+            "Outputs: {{O: {{Value: v, Export: {{Name: {export}}}}}}}
+Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{Description: !ImportValue {import}}}}}}}"
+        )
+    };
+    let nest = |file| {
+        format!(
+            "Resources: {{Child: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: {file}}}}}}}"
+        )
+    };
+    let project = Project::new(&[
+        ("a", &stack("a", "b")),
+        ("b", &stack("b", "a")),
+        ("outer", &nest("inner")),
+        ("inner", &nest("./outer")),
+    ]);
+    project.check("a b", "circular dependency: a -> b -> a");
+    project.check("a c=a", "would reject the export a");
+    project.check("a b c=b", "the import b is ambiguous");
+    project.check("outer", "outer includes itself");
+}

@@ -1,0 +1,96 @@
+//! Derives the names, IDs and ARNs of common resources that Keyrum skips, from the table in `derived_values.txt`.
+//!
+//! A resource that the template names has the ARN that it would have on AWS. The parts that AWS generates are hashes, so
+//! they are the same at every start. Source: AWS CloudFormation Template Reference, "Return values" of each type.
+//!
+//! | Variable in a pattern | Value |
+//! |---|---|
+//! | `{name}`, `{lowercase}`, `{relative}` | The name: unchanged, in lowercase, or without a leading slash |
+//! | `{arn:SERVICE}` | A regional ARN up to its resource |
+//! | `{partition}`, `{region}`, `{account}`, `{domain}` | Those of the stack |
+//! | `{hexN}`, `{HEXN}`, `{uuid}` | A generated ID |
+//! | `{path}` | The IAM path |
+//! | `{busSEPARATOR}` | A rule's event bus and the separator, unless it is the default bus |
+
+use keyrum_types::KeyId;
+
+use super::node::Result;
+use super::stacks::{Resource, Target};
+
+const TABLE: &str = include_str!("derived_values.txt");
+
+/// Returns the property that names a resource, and the pattern of an attribute.
+fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
+    let kind = kind.strip_prefix("AWS::")?;
+    let row = TABLE
+        .lines()
+        .find_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))?;
+    let (name_property, columns) = row.split_once(' ')?;
+    let attribute = if attribute.is_empty() {
+        "Ref"
+    } else {
+        attribute
+    };
+    let mut columns = columns
+        .split(' ')
+        .filter_map(|column| column.split_once('='));
+    let (_, pattern) = columns.find(|(names, _)| names.split(',').any(|name| name == attribute))?;
+    Some((name_property, pattern))
+}
+
+/// Returns an attribute of a resource, or its `Ref` if `attribute` is empty, if the table has it. `property` evaluates a
+/// property of the resource.
+pub(super) fn derive(
+    target: &Target,
+    resource: &Resource,
+    attribute: &str,
+    property: impl Fn(&str) -> Result<Option<String>>,
+) -> Result<Option<String>> {
+    let Some((name_property, mut rest)) = lookup(&resource.kind, attribute) else {
+        return Ok(None);
+    };
+    let name = || -> Result<String> {
+        if let Some(name) = property(name_property)?.filter(|name| !name.is_empty()) {
+            return Ok(name);
+        }
+        let is_fifo = property("FifoQueue")?.or(property("FifoTopic")?).as_deref() == Some("true");
+        Ok(target.generated_name(&resource.id) + if is_fifo { ".fifo" } else { "" })
+    };
+    let (region, account, hash) = (&target.region, target.account, target.hash(&resource.id));
+    let hex = |digits: &str| {
+        let digits: usize = digits.parse().expect("the table gives a number of digits");
+        format!("{hash:032x}")[..digits].to_owned()
+    };
+    let mut text = String::new();
+    while let Some((before, after)) = rest.split_once('{')
+        && let Some((variable, after)) = after.split_once('}')
+    {
+        text += before;
+        text += &match variable {
+            "name" => name()?,
+            "lowercase" => name()?.to_lowercase(),
+            "relative" => name()?.trim_start_matches('/').to_owned(),
+            "partition" => region.partition().to_owned(),
+            "region" => region.to_string(),
+            "account" => account.to_string(),
+            "domain" => target.url_suffix().to_owned(),
+            "uuid" => KeyId::single_region(hash.to_be_bytes()).to_string(),
+            "path" => property("Path")?.unwrap_or_else(|| "/".to_owned()),
+            _ if let Some(service) = variable.strip_prefix("arn:") => {
+                format!("arn:{}:{service}:{region}:{account}:", region.partition())
+            }
+            _ if let Some(digits) = variable.strip_prefix("hex") => hex(digits),
+            _ if let Some(digits) = variable.strip_prefix("HEX") => hex(digits).to_uppercase(),
+            _ if let Some(separator) = variable.strip_prefix("bus") => {
+                let bus = property("EventBusName")?.unwrap_or_default();
+                match bus.rsplit(":event-bus/").next() {
+                    None | Some("" | "default") => String::new(),
+                    Some(bus) => format!("{bus}{separator}"),
+                }
+            }
+            _ => unreachable!("the table has the unknown variable {variable}"),
+        };
+        rest = after;
+    }
+    Ok(Some(text + rest))
+}
