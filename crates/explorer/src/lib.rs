@@ -76,7 +76,7 @@ pub async fn explore(
         ("--junit", &options.junit),
         ("--json-file", &options.json),
     ];
-    check_writable(&files, options.accept.as_deref())?;
+    check_writable(&files)?;
     let mut interrupted = std::pin::pin!(interrupted);
     let (world, arguments) = (World::real(), options.dev_arguments());
     let clusters = (0..options.jobs).map(|_| DevCluster::start(&world, &arguments));

@@ -16,12 +16,14 @@ mod console;
 mod dev;
 pub(crate) mod environment;
 mod explore;
+mod failover;
 mod fault;
 mod headings;
 mod key_files;
 mod key_stores;
 mod lab;
 mod log;
+mod outputs;
 pub(crate) mod parser;
 mod policy;
 mod role;
@@ -37,6 +39,7 @@ pub(crate) use cluster::{
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
 pub(crate) use explore::LabExplore;
+pub(crate) use failover::{Failover, FailoverCheck};
 pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, LockArgs, UnlockArgs};
 pub(crate) use lab::{Lab, LabCompare, LabOutputs, LabReport, LabSim, LabSweep};
@@ -78,6 +81,9 @@ pub(crate) struct Cli {
     /// Whether the subcommand has `--json`, which [`parser`] defines.
     #[arg(skip)]
     pub(crate) json: bool,
+    /// The files that the subcommand reads and writes.
+    #[arg(skip)]
+    pub(crate) files: outputs::NamedFiles,
 }
 
 #[derive(Debug, Subcommand)]
@@ -171,6 +177,12 @@ pub(crate) enum CliCommand {
   keyrum policy explain 111122223333:user/ada Decrypt alias/app --region us-east-1")]
     #[command(subcommand)]
     Policy(Policy),
+    /// Find out what breaks if a Region is lost
+    #[command(after_help = "Examples:
+  # Check the keys and roles of a CDK app
+  keyrum failover check --seed-file cdk.out")]
+    #[command(subcommand)]
+    Failover(Failover),
     /// Manage the domain keys, which encrypt each Region's key material and other secrets
     ///
     /// Each Region has one domain key, stored in a file outside the Raft log. A secret that is encrypted under the

@@ -24,12 +24,9 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Checks that the requested files can be written, and that none would overwrite the `scenario` file.
-    pub fn check(&self, scenario: Option<&Path>) -> Result<(), Failure> {
-        check_writable(
-            &[("--history", &self.history), ("--output", &self.report)],
-            scenario,
-        )
+    /// Checks that the requested files can be written.
+    pub fn check(&self) -> Result<(), Failure> {
+        check_writable(&[("--history", &self.history), ("--output", &self.report)])
     }
 
     /// Returns the outputs for one of several seeds. For example, `mine.html` becomes `mine-7.html` for seed 7.
@@ -51,17 +48,14 @@ impl Outputs {
     }
 }
 
-/// Checks that the files of these flags can be written, and would replace neither each other nor the scenario.
-pub fn check_writable(
-    files: &[(&str, &Option<PathBuf>)],
-    scenario: Option<&Path>,
-) -> Result<(), Failure> {
+/// Checks that the files of these flags can be written, and would not replace each other.
+pub fn check_writable(files: &[(&str, &Option<PathBuf>)]) -> Result<(), Failure> {
     let resolved = |file: &Path| {
         file.canonicalize()
             .or_else(|_| std::path::absolute(file))
             .ok()
     };
-    let mut used_paths = vec![("the input", scenario.and_then(resolved))];
+    let mut used_paths = Vec::new();
     for (flag, file) in files {
         let Some(file) = file else { continue };
         // Several flags may share a pipe or a terminal, so only regular and new files are compared.
@@ -128,18 +122,15 @@ mod tests {
             report: Some(dir.path().join(name)),
             measure: false,
         };
-        assert!(outputs_at("a.html").check(None).is_ok());
-        let message = outputs_at("none/a.html")
-            .check(None)
-            .unwrap_err()
-            .to_string();
+        assert!(outputs_at("a.html").check().is_ok());
+        let message = outputs_at("none/a.html").check().unwrap_err().to_string();
         assert!(
             message.starts_with("--output ") && message.ends_with("nothing was started"),
             "{message}"
         );
         assert!(
             outputs_at("")
-                .check(None)
+                .check()
                 .unwrap_err()
                 .to_string()
                 .contains("a directory")
