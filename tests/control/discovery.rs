@@ -122,6 +122,43 @@ async fn every_command_selects_the_same_cluster() {
     assert!(succeeds("health --live", &[data, ("KEYRUM_PORT", port)]));
 }
 
+/// Catches a command that takes a directory for that of another cluster, because the two have the same address in
+/// different network namespaces, or because one directory is a copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_does_not_identify_a_cluster() {
+    let shared = tempfile::tempdir().unwrap();
+    let shared = shared.path();
+    let environment = [("TMPDIR".to_owned(), shared.display().to_string())];
+    let flags = ["--regions", FIRST_REGION, "--nodes", "1"];
+    let other = Dev::start_with(&environment, &[&flags[..], &["--ephemeral"]].concat()).await;
+    let data = format!("--data={}/own", shared.display());
+    let own = Dev::start(&[&flags[..], &[&data]].concat()).await;
+    let run_file = other.ready.data().join("run.json");
+    let run = std::fs::read_to_string(&run_file).unwrap();
+    std::fs::write(shared.join("run.json"), &run).unwrap();
+    std::fs::write(
+        &run_file,
+        run.replace(&other.ready.endpoint, &own.ready.endpoint),
+    )
+    .unwrap();
+    for (line, succeeds) in [
+        ("cluster stop".to_owned(), false),
+        (format!("cluster stop --data {}", shared.display()), false),
+        (
+            format!("env --data {}", other.ready.data().display()),
+            false,
+        ),
+        (
+            format!("cluster stop --endpoint {}", own.ready.endpoint),
+            true,
+        ),
+    ] {
+        let output = command(&line, shared).output().unwrap();
+        assert_eq!(output.status.success(), succeeds, "{line}: {output:?}");
+        assert!(run_file.exists(), "{line} stopped the other cluster");
+    }
+}
+
 /// Catches a status command that accepts `--watch` and prints only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_status_command_watches() {

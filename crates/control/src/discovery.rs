@@ -6,6 +6,7 @@
 //! certificate that every host has.
 
 pub mod client_environment;
+pub mod confirm;
 pub mod ephemeral;
 mod identities;
 pub mod leader;

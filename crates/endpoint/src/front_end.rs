@@ -72,6 +72,18 @@ impl<B: Executor> FrontEnd<B> {
         readiness.map_or_else(|| error_response(&not_served_on_this_port()), hook_response)
     }
 
+    fn respond_to_liveness(&self) -> HttpResponse {
+        let mut response = hook_response(health::liveness());
+        if let Some(id) = self
+            .control
+            .as_ref()
+            .and_then(|control| control.cluster_id()?.parse().ok())
+        {
+            response.headers_mut().insert(hooks::CLUSTER_ID_HEADER, id);
+        }
+        response
+    }
+
     async fn respond_to_control(&self, path: String, request: IncomingRequest) -> HttpResponse {
         let is_localstack_reset = request.parts.uri.path() == LOCALSTACK_RESET;
         let response = hooks::control(self.control.as_ref(), path, request).await;
@@ -108,7 +120,7 @@ impl<B: Executor> FrontEnd<B> {
                         Box::pin(executor.metrics(&http, &monitors.metrics)).await,
                     );
                 }
-                Ok(Route::Liveness) => return hook_response(health::liveness()),
+                Ok(Route::Liveness) => return self.respond_to_liveness(),
                 Ok(Route::Health) => return Box::pin(self.respond_to_health()).await,
                 Ok(Route::Control(path)) => {
                     return Box::pin(self.respond_to_control(path, http)).await;

@@ -50,8 +50,16 @@ pub trait RegionGate: Send + Sync + 'static {
     ) -> Option<BoxFuture<'static, Result<(), String>>>;
 }
 
+/// The header of the liveness response that holds the ID of the cluster.
+pub const CLUSTER_ID_HEADER: &str = "x-keyrum-cluster-id";
+
 /// Serves the paths below `/_keyrum/` other than health, liveness and the console.
 pub trait ControlApi: Send + Sync + 'static {
+    /// Returns the ID of the cluster, even if the API is disabled.
+    fn cluster_id(&self) -> Option<&str> {
+        None
+    }
+
     /// Responds to one request. `path` is the part after `/_keyrum/`, with its query.
     fn handle(
         self: Arc<Self>,

@@ -5,6 +5,8 @@
 //!
 //! An endpoint can select the cluster for any command. If the control API lacks the operation, the command looks up the
 //! cluster's data directory, which must be on this machine.
+//!
+//! An address and a directory are never paired by the address alone: the cluster that responds must have the directory's ID.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use keyrum_control::controller::{ClusterReport, Controller, LocalCluster};
 use keyrum_control::discovery::client_environment::{
     DATA_VARIABLE, ENDPOINT_VARIABLE, EXPLORE_VARIABLE,
 };
+use keyrum_control::discovery::confirm::{Listener, listener};
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_control::discovery::{RunningCluster, ephemeral};
 use keyrum_control::membership::gossip;
@@ -85,7 +88,7 @@ pub(crate) async fn data_dir(selector: &cli::ClusterSelector) -> Result<PathBuf,
         Selection::EndpointVariable(url) => (ENDPOINT_VARIABLE, url),
         _ => return data_dir_to_create(selector),
     };
-    let directory = match data_dir_for_endpoint(&url) {
+    let directory = match data_dir_for_endpoint(&url).await {
         Some(directory) => Ok(directory),
         None => query_data_dir(&url).await,
     };
@@ -112,10 +115,11 @@ async fn query_data_dir(url: &str) -> Result<PathBuf, Failure> {
         directory
             .metadata()
             .is_ok_and(|metadata| metadata.uid() == user)
-            && RunFile::find(directory).is_ok_and(|run| listens_at(&run, url))
     });
-    let error = || format!("{url} belongs to another machine, container or user").into();
-    directory.map(Path::to_owned).ok_or_else(error)
+    match directory {
+        Some(directory) if responds_at(directory, url).await => Ok(directory.to_owned()),
+        _ => Err(format!("{url} belongs to another machine, container or user").into()),
+    }
 }
 
 /// Returns the data directory of the selected cluster, after updating its list of nodes from the cluster's other hosts.
@@ -132,10 +136,26 @@ pub(crate) async fn refreshed_data_dir(
 pub(crate) async fn running_data_dir(selector: &cli::ClusterSelector) -> Result<PathBuf, Failure> {
     let directory = refreshed_data_dir(selector).await?;
     let is_explicit = !matches!(select(selector)?, Selection::Default);
-    if is_explicit || RunningCluster::find(&directory).await.is_ok() {
+    if is_explicit {
         return Ok(directory);
     }
-    Ok(ephemeral::find(cli::DEFAULT_PORT)?.unwrap_or(directory))
+    if RunningCluster::find(&directory).await.is_err() {
+        return Ok(ephemeral::find(cli::DEFAULT_PORT)
+            .await?
+            .unwrap_or(directory));
+    }
+    // Jobs that share a working directory all see the cluster in the default directory.
+    let Ok(run) = RunFile::find(&directory) else {
+        return Ok(directory);
+    };
+    let found = listener(&directory, &run).await;
+    if found == Listener::Same {
+        return Ok(directory);
+    }
+    match ephemeral::find(cli::DEFAULT_PORT).await? {
+        None if found == Listener::Other => Err(other_cluster_error(&directory, &run)),
+        own => Ok(own.unwrap_or(directory)),
+    }
 }
 
 /// Finds the selected cluster, which must be running.
@@ -153,7 +173,7 @@ pub(crate) async fn controller(selector: &cli::ClusterSelector) -> Result<Contro
         Selection::Flag(directory) => directory,
         _ if let Some(url) = explorer_endpoint() => return Ok(Controller::Remote(url)),
         // Prefer the data directory, which also works for a cluster that requires TLS or has no control API.
-        Selection::EndpointVariable(url) => match data_dir_for_endpoint(&url) {
+        Selection::EndpointVariable(url) => match data_dir_for_endpoint(&url).await {
             Some(directory) => directory,
             None => return Ok(Controller::Remote(parse_endpoint_variable(&url)?)),
         },
@@ -186,11 +206,31 @@ pub(crate) async fn inspect(
 }
 
 /// Returns the URL of a cluster's endpoint. Nodes that were started one by one record none.
-pub(crate) fn endpoint_of(controller: &Controller) -> Option<String> {
+pub(crate) async fn endpoint_of(controller: &Controller) -> Result<Option<String>, Failure> {
     match controller {
-        Controller::Local(local) => RunFile::find(&local.directory).ok().map(|run| run.endpoint),
-        Controller::Remote(url) => Some(url.to_string()),
+        Controller::Local(local) => match RunFile::find(&local.directory) {
+            Ok(run) => confirmed_endpoint(&local.directory, run).await.map(Some),
+            Err(_) => Ok(None),
+        },
+        Controller::Remote(url) => Ok(Some(url.to_string())),
     }
+}
+
+/// Returns the endpoint in the run file of `directory`. Fails if another cluster responds there.
+pub(crate) async fn confirmed_endpoint(directory: &Path, run: RunFile) -> Result<String, Failure> {
+    match listener(directory, &run).await {
+        Listener::Other => Err(other_cluster_error(directory, &run)),
+        Listener::Same | Listener::Unknown => Ok(run.endpoint),
+    }
+}
+
+fn other_cluster_error(directory: &Path, run: &RunFile) -> Failure {
+    format!(
+        "nothing was changed: the cluster in {} has the address {}, but another cluster responds there. Run the command \
+         in the container or network namespace of the first, or select the second with --endpoint",
+        directory.display(),
+        run.endpoint
+    ).into()
 }
 
 fn parse_endpoint_variable(url: &str) -> Result<EndpointUrl, String> {
@@ -201,12 +241,27 @@ fn parse_endpoint_variable(url: &str) -> Result<EndpointUrl, String> {
 
 /// Returns the data directory of the running cluster that listens at `url`. Only the default directory and the
 /// ephemeral directories are searched.
-fn data_dir_for_endpoint(url: &str) -> Option<PathBuf> {
-    let default = PathBuf::from(cli::DEFAULT_DATA_DIR);
-    let default = RunFile::find(&default).ok().map(|run| (default, run));
-    let mut clusters = default.into_iter().chain(ephemeral::running());
-    let found = clusters.find(|(_, run)| listens_at(run, url));
-    found.map(|(directory, _)| directory)
+async fn data_dir_for_endpoint(url: &str) -> Option<PathBuf> {
+    let temporary = ephemeral::running()
+        .into_iter()
+        .map(|(directory, _)| directory);
+    for directory in [PathBuf::from(cli::DEFAULT_DATA_DIR)]
+        .into_iter()
+        .chain(temporary)
+    {
+        if responds_at(&directory, url).await {
+            return Some(directory);
+        }
+    }
+    None
+}
+
+/// Returns whether the cluster that responds at `url` is the one in `directory`.
+async fn responds_at(directory: &Path, url: &str) -> bool {
+    match RunFile::find(directory) {
+        Ok(run) => listens_at(&run, url) && listener(directory, &run).await == Listener::Same,
+        Err(_) => false,
+    }
 }
 
 /// Returns whether `url` is the address of a cluster's endpoint, or of one of its nodes.

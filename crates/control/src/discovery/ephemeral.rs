@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+use crate::discovery::confirm::{Listener, listener};
 use crate::discovery::run_file::RunFile;
 
 /// The name prefix of the directories that [`find`] considers.
@@ -31,10 +32,25 @@ pub fn create(discoverable: bool) -> io::Result<TempDir> {
 }
 
 /// Returns the data directory of this user's ephemeral cluster that was started in the working directory. If there is
-/// none, returns that of the cluster that listens on `default_port`.
-pub fn find(default_port: u16) -> Result<Option<PathBuf>, AmbiguousCluster> {
+/// none, returns that of the cluster that listens on `default_port`. A cluster counts only if it responds at its address.
+pub async fn find(default_port: u16) -> Result<Option<PathBuf>, AmbiguousCluster> {
     let working_dir = std::env::current_dir().unwrap_or_default();
-    find_in(&std::env::temp_dir(), &working_dir, default_port)
+    let mut confirmed = Vec::new();
+    for (directory, run) in running() {
+        let is_candidate = is_started_in(&run, &working_dir) || has_port(&run, default_port);
+        if is_candidate && listener(&directory, &run).await == Listener::Same {
+            confirmed.push((directory, run));
+        }
+    }
+    choose(&confirmed, &working_dir, default_port)
+}
+
+fn is_started_in(run: &RunFile, directory: &Path) -> bool {
+    run.started_in.as_deref() == Some(&*directory.to_string_lossy())
+}
+
+fn has_port(run: &RunFile, port: u16) -> bool {
+    run.endpoint.ends_with(&format!(":{port}"))
 }
 
 /// Returns the data directory and the run file of each discoverable ephemeral cluster of this user.
@@ -53,24 +69,19 @@ fn running_in(parent: &Path) -> Vec<(PathBuf, RunFile)> {
         .collect()
 }
 
-fn find_in(
-    parent: &Path,
+fn choose(
+    running: &[(PathBuf, RunFile)],
     working_dir: &Path,
     port: u16,
 ) -> Result<Option<PathBuf>, AmbiguousCluster> {
-    let running = running_in(parent);
-    let started_here =
-        |run: &RunFile| run.started_in.as_deref() == Some(&*working_dir.to_string_lossy());
     let local: Vec<_> = running
         .iter()
-        .filter(|(_, run)| started_here(run))
+        .filter(|(_, run)| is_started_in(run, working_dir))
         .collect();
     match &local[..] {
         [(directory, _)] => Ok(Some(directory.clone())),
         [] => {
-            let suffix = format!(":{port}");
-            let mut all = running.iter();
-            let found = all.find(|(_, run)| run.endpoint.ends_with(&suffix));
+            let found = running.iter().find(|(_, run)| has_port(run, port));
             Ok(found.map(|(directory, _)| directory.clone()))
         }
         several => {
@@ -104,7 +115,13 @@ mod tests {
             Some(directory)
         };
         let default_port = 4599;
-        let find = || find_in(parent.path(), Path::new("/project"), default_port);
+        let find = || {
+            choose(
+                &running_in(parent.path()),
+                Path::new("/project"),
+                default_port,
+            )
+        };
 
         // A private cluster is ignored, and so is a port that merely ends in the default port's digits.
         add_cluster(".tmp-private", "/project", 1);

@@ -4,6 +4,7 @@
 //! other `keyrum` commands read it. The *ready file* (`--ready-file`) is for the user's scripts: it appears once the
 //! cluster is ready, and is removed when the cluster stops.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -158,8 +159,18 @@ impl ClusterAddresses {
     }
 
     /// Writes the ready file as one line of JSON. The write is atomic, so readers never see a partial file.
-    pub fn write_ready_file(&self, file: &Path) -> io::Result<()> {
-        let mut line = serde_json::to_vec(self)?;
+    pub fn write_ready_file(&self, file: &Path, stacks: Vec<serde_json::Value>) -> io::Result<()> {
+        #[derive(Serialize)]
+        struct Ready<'a> {
+            #[serde(flatten)]
+            addresses: &'a ClusterAddresses,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            stacks: Vec<serde_json::Value>,
+        }
+        let mut line = serde_json::to_vec(&Ready {
+            addresses: self,
+            stacks,
+        })?;
         line.push(b'\n');
         files::replace(file, &line).map_err(|error| {
             io::Error::new(
@@ -282,6 +293,22 @@ impl RunFile {
         pid.is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH))
     }
 
+    /// Returns whether the file's paths lead to another cluster's directory, as they do in a copy of that directory.
+    fn describes_another_directory(&self, data_dir: &Path) -> bool {
+        let identity = |root: &Path| {
+            root.join("lock")
+                .metadata()
+                .ok()
+                .map(|lock| (lock.dev(), lock.ino()))
+        };
+        // A node's directory is REGION/node-ID in the data directory.
+        let mut nodes = self.regions.iter().flat_map(|(_, region)| &region.nodes);
+        let recorded = nodes
+            .next()
+            .and_then(|node| identity(node.data.ancestors().nth(2)?));
+        recorded.is_some() && recorded != identity(data_dir)
+    }
+
     /// Reads the `run.json` of a data directory. Fails if the supervisor that wrote it has exited.
     pub fn find(data_dir: &Path) -> Result<Self, NotRunning> {
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
@@ -297,6 +324,9 @@ impl RunFile {
                 if !run.is_alive() && !data::is_locked(&data_dir) {
                     let pid = run.pid;
                     return Err(NotRunning::Exited { data_dir, pid });
+                }
+                if run.describes_another_directory(&data_dir) {
+                    return Err(NotRunning::NoRunFile { data_dir });
                 }
                 Ok(run)
             }
@@ -343,7 +373,7 @@ mod tests {
             endpoint: "http://127.0.0.1:4599".to_owned(),
             regions: vec![region("us-east-1"), region("eu-west-1")],
         };
-        addresses.write_ready_file(&file).unwrap();
+        addresses.write_ready_file(&file, Vec::new()).unwrap();
         let nodes = r#"{"nodes":[{"id":1,"api":"http://127.0.0.1:1","peer":"127.0.0.1:2","admin":"http://127.0.0.1:3","data":"d","pid":7}]}"#;
         assert_eq!(
             std::fs::read_to_string(&file).unwrap(),

@@ -71,7 +71,7 @@ async fn find_cluster(selector: &ClusterSelector) -> Result<(Controller, Cluster
 
 async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
     let (controller, report) = find_cluster(&args.cluster).await?;
-    let endpoint = selection::endpoint_of(&controller).ok_or(
+    let endpoint = selection::endpoint_of(&controller).await?.ok_or(
         "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the address of \
          `keyrum endpoint` with --endpoint, or set AWS_ENDPOINT_URL to the URL of a node",
     )?;

@@ -99,7 +99,7 @@ async fn selected_url(selector: &cli::ClusterSelector) -> Result<String, Failure
     // in that case.
     let selection = match selection::select(selector)? {
         Selection::DataVariable(directory) => match RunFile::find(&directory) {
-            Ok(run) => return Ok(run.endpoint),
+            Ok(run) => return selection::confirmed_endpoint(&directory, run).await,
             Err(stopped) if is_stopped(&directory).await => return Err(stopped.into()),
             Err(_) => selection::select_without_directory(),
         },
@@ -114,7 +114,7 @@ async fn selected_url(selector: &cli::ClusterSelector) -> Result<String, Failure
                 "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the URL of \
                  a node or of `keyrum endpoint`"
             })?;
-            Ok(run.endpoint)
+            selection::confirmed_endpoint(&directory, run).await
         }
         _ if has_port_variable() => dev_url(),
         _ => {

@@ -17,7 +17,7 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     let (controller, report) = selection::inspect(selector).await?;
     // Only a test cluster can list its faults.
     let faults = controller.faults().await.ok();
-    let endpoint = selection::endpoint_of(&controller);
+    let endpoint = selection::endpoint_of(&controller).await?;
     let data = match &controller {
         Controller::Local(local) => {
             Some(std::path::absolute(&local.directory)?.display().to_string())

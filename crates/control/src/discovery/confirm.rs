@@ -1,0 +1,90 @@
+//! Confirms that the address in a run file leads to that file's cluster.
+//!
+//! An address does not identify a cluster. Jobs in different network namespaces can share a directory, and each have
+//! their own `127.0.0.1:4599`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hyper::Method;
+use hyper::body::Bytes;
+use keyrum_endpoint::CLUSTER_ID_HEADER;
+use keyrum_node::data::DataDir;
+use keyrum_runtime::World;
+use keyrum_server::paths::LIVENESS_PATH;
+use serde_json::Value;
+
+use super::run_file::RunFile;
+use crate::admin_client::AdminClient;
+use crate::api_client::EndpointUrl;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What this process finds at the address of a cluster's endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listener {
+    /// The cluster itself.
+    Same,
+    /// Another cluster.
+    Other,
+    /// Nothing responds, or the response does not identify a cluster.
+    Unknown,
+}
+
+/// Returns the ID of the cluster in a data directory.
+pub(crate) fn cluster_id(directory: &Path) -> Option<String> {
+    Some(DataDir::read(directory).ok()?.record().cluster_id.clone())
+}
+
+/// Finds out which cluster responds at the endpoint in `run`, the run file of `directory`.
+pub async fn listener(directory: &Path, run: &RunFile) -> Listener {
+    // The liveness route accepts plain HTTP from its own machine.
+    let Ok(url) = run
+        .endpoint
+        .replacen("https://", "http://", 1)
+        .parse::<EndpointUrl>()
+    else {
+        return Listener::Unknown;
+    };
+    let Ok(response) = url
+        .send(Method::GET, LIVENESS_PATH, Bytes::new(), RESPONSE_TIMEOUT)
+        .await
+    else {
+        return Listener::Unknown;
+    };
+    match response
+        .headers()
+        .get(CLUSTER_ID_HEADER)
+        .zip(cluster_id(directory))
+    {
+        Some((reported, own)) if *reported == own => Listener::Same,
+        Some(_) => Listener::Other,
+        None => listener_without_id(&url, run).await,
+    }
+}
+
+/// Identifies a server before version 1.5, which reports no ID: by a node that accepts this cluster's admin token, or
+/// else by the nodes' directories.
+async fn listener_without_id(url: &EndpointUrl, run: &RunFile) -> Listener {
+    let (world, nodes) = (World::real(), || {
+        run.regions.iter().flat_map(|(_, region)| &region.nodes)
+    });
+    let admins = Vec::from_iter(nodes().map(|node| AdminClient::for_node(&world, node)));
+    if join_all(admins.iter().map(AdminClient::status))
+        .await
+        .iter()
+        .any(Result::is_ok)
+    {
+        return Listener::Same;
+    }
+    let report: Value = url
+        .call(Method::GET, "nodes", None)
+        .await
+        .unwrap_or_default();
+    match report["nodes"][0]["data"].as_str() {
+        Some(data) if nodes().any(|node| node.data == Path::new(data)) => Listener::Same,
+        Some(_) => Listener::Other,
+        None => Listener::Unknown,
+    }
+}
