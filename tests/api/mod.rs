@@ -16,6 +16,7 @@ mod protocol;
 mod read_modes;
 mod request_quotas;
 mod seed;
+mod stack_updates;
 mod sts;
 mod templates;
 mod test_account;

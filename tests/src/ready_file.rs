@@ -12,6 +12,9 @@ pub struct ReadyFile {
     pub endpoint: String,
     /// The Regions, by name.
     pub regions: BTreeMap<String, RegionNodes>,
+    /// The stacks of the loaded templates.
+    #[serde(default)]
+    pub stacks: Vec<serde_json::Value>,
 }
 
 /// A Region's nodes.

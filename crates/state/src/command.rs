@@ -192,4 +192,5 @@ commands! {
     DeliverWithBacklog: Internal, with_secrets, released as "Deliver";
     StartHeldRotation: Api, with_secrets, released as "RotateKeyOnDemand";
     CompleteRotations: Internal, no_secrets;
+    RecordStackResources: Internal, no_secrets;
 }

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::family::{AwaitedImport, Family, Message};
 use crate::records::rotation::Rotation;
+use crate::records::stack::StackResource;
 use crate::{
     BackingKeyLink, DomainKeyConfirmation, Grant, IdentityName, IdentityRecord, IdentityUpdate,
     Imports, Key, KeyRef, KeyStore, KeyUse, MaterialVersion, ResealedSecrets,
@@ -454,6 +455,13 @@ pub enum Event {
     },
     /// Every other Region has reached this Region's feature level.
     UpgradeCompleted,
+    /// A resource joined or left a CloudFormation stack, or its record changed.
+    StackResourceRecorded {
+        /// The resource's ARN.
+        arn: String,
+        /// The record, or `None` if the resource no longer belongs to a stack.
+        resource: Option<Box<StackResource>>,
+    },
 }
 
 impl Event {
@@ -521,6 +529,7 @@ impl Event {
             | Self::IdentityMerged { .. }
             | Self::JoinCompleted
             | Self::UpgradeCompleted
+            | Self::StackResourceRecorded { .. }
             | Self::IdentitiesAwaited { .. }
             | Self::IdentityStaged { .. }
             | Self::StagedIdentitiesDiscarded { .. }

@@ -42,7 +42,9 @@ mod state;
 use keyrum_types::{Mechanism, Switches, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-pub use authorization::access::{Permitted, cross_account_denial, permit_account, permit_key};
+pub use authorization::access::{
+    Permitted, cross_account_denial, inspect_key_request, permit_account, permit_key,
+};
 pub use authorization::condition_keys::{
     NoConditions, RequestConditions, encryption_context_values, global_condition_values,
 };
@@ -106,6 +108,7 @@ pub use records::key_store::{
 pub use records::last_use::{KeyUse, LastUse};
 pub use records::managed_policy::{IamSettings, ManagedPolicy, PolicyArn, PolicyVersion};
 pub use records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
+pub use records::stack::{AmbiguousName, StackResource, Stacks};
 pub use records::stored_policy::{POLICY_NAME, StoredPolicy};
 pub use refusal::Refusal;
 pub use replay::{Replay, ReplayDigests, ReplayError};
@@ -118,7 +121,7 @@ use command::Proposer;
 use messaging::channel;
 use operations::{
     alias, grant, import, key_store, last_use, lifecycle, managed_key, metadata, policy,
-    replica_key, rotation, seed, tag,
+    replica_key, rotation, seed, stack, tag,
 };
 
 /// The result of a command: the events that it caused, or the reason why it was rejected.
@@ -269,6 +272,7 @@ pub fn decide(
         }
         Command::DeleteImportedKeyMaterial(c) => import::delete(state, &key(c.key)?, c.material),
         Command::CreateManagedKey(c) => managed_key::create(call()?, c),
+        Command::RecordStackResources(c) => stack::record(state, c),
         Command::SeedKey(c) => seed::create(state, c, at),
         Command::CreateGrant(c) => grant::create(&call()?, c.key, c.grant, &c.terms),
         Command::RetireGrant(c) => grant::retire(&call()?, c.key, c.grant),
@@ -372,6 +376,9 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::LogLossRecorded { .. }
         | Event::UpgradeCompleted
         | Event::JoinCompleted => recovery::evolve(state, event),
+        Event::StackResourceRecorded { arn, resource } => {
+            stack::store(state, arn, resource.as_deref())
+        }
         Event::KeyUsesRecorded { uses } => last_use::store_uses(state, uses),
         Event::KeyMaterialImported { .. }
         | Event::KeyMaterialDeleted { .. }

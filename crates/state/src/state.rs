@@ -35,6 +35,7 @@ use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject};
 use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
 use crate::records::row::{DedupWindow, Registers, Row, RowName};
+use crate::records::stack::Stacks;
 use crate::records::{import, rotation};
 use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
@@ -87,6 +88,7 @@ pub struct State {
     is_new_region: bool,
     may_lack_tombstones: bool,
     upgraded_from: Option<u32>,
+    stacks: Stacks,
     digest: Digest,
     /// Not part of the replicated state. They are set only during [`crate::apply_with_switches`].
     pub(crate) switches: Switches,
@@ -119,6 +121,11 @@ impl State {
         let mut copy = self.clone();
         copy.registers.region = region;
         copy
+    }
+
+    /// Returns the resources that templates have created. A Region that joined after they were loaded has none.
+    pub fn stacks(&self) -> &Stacks {
+        &self.stacks
     }
 
     /// Creates the state of a Region before its first command.
@@ -164,6 +171,7 @@ impl State {
             is_new_region: false,
             may_lack_tombstones: false,
             upgraded_from: None,
+            stacks: Stacks::default(),
             digest,
             switches: Switches::NONE,
         }
@@ -338,6 +346,10 @@ impl State {
                 let previous = self.key_stores.put_key(*key, stored);
                 previous.map(|stored| RowHash::of(&Row::BackingKeyLink { key: *key, stored }))
             }
+            Row::StackResource(resource) => {
+                let previous = self.stacks.insert((**resource).clone());
+                previous.map(|previous| RowHash::of(&Row::StackResource(previous.into())))
+            }
             Row::UpgradedFrom(level) => {
                 let previous = self.upgraded_from.replace(*level);
                 previous.map(|previous| RowHash::of(&Row::UpgradedFrom(previous)))
@@ -390,6 +402,10 @@ impl State {
                 self.removed_regions.remove_mut(region);
                 let region = region.clone();
                 previous.map(|first| RowHash::of(&Row::RemovedRegion { region, first }))
+            }
+            RowName::StackResource(arn) => {
+                let previous = self.stacks.remove(arn);
+                previous.map(|previous| RowHash::of(&Row::StackResource(previous.into())))
             }
             RowName::UpgradedFrom => {
                 let previous = self.upgraded_from.take();

@@ -25,6 +25,7 @@ use keyrum_state::State;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
+use super::template::{Installation, Position, Problem};
 use super::{LineNumber, SeedFile, SeedFileError, SeedFileKey};
 
 /// How long to wait without progress for replica keys that are being created. Any that take longer appear after
@@ -86,24 +87,41 @@ async fn latest_states(nodes: &RegionServices<'_>) -> Result<States, ServiceErro
 impl SeedFile {
     /// Creates what is missing through one node of each Region, and returns a summary for the user. With `wait`, or if
     /// a replica has aliases or comes from a template, also waits until the replicas are usable.
+    ///
+    /// With `update`, the existing resources of templates are changed to match them.
     pub async fn apply(
         &self,
         nodes: &RegionServices<'_>,
         wait: bool,
+        update: bool,
     ) -> Result<String, SeedFileError> {
-        let summary = self
-            .apply_keys(nodes, wait || self.deployment.is_some())
-            .await?;
-        let Some(deployment) = &self.deployment else {
-            return Ok(summary);
+        let Some(contents) = &self.deployment else {
+            return self.apply_keys(nodes, wait).await;
         };
-        let installed = deployment.install(nodes).await;
-        let installed = installed.map_err(|problem| SeedFileError::CreationFailed {
-            file: problem.at.file.to_path_buf(),
-            line: LineNumber(problem.at.line),
-            cause: problem.text,
-        })?;
-        Ok(summary + &installed)
+        let failed = |Problem { at, text, .. }| SeedFileError::CreationFailed {
+            file: at.file.to_path_buf(),
+            line: LineNumber(at.line),
+            cause: text,
+        };
+        let (start, wait) = (
+            Position {
+                file: self.file.as_path().into(),
+                line: 1,
+            },
+            true,
+        );
+        let seeds = self.keys.iter().map(|key| &key.seed).collect();
+        let begun = Installation::begin(contents, seeds, nodes, update).await;
+        let mut installation = begun.map_err(|cause| failed(start.problem(cause)))?;
+        let summary = self.apply_keys(nodes, wait).await?;
+        installation.converge(&start).await.map_err(failed)?;
+        // A key that is enabled again may lack replicas, and a policy may name a role that was created again after it.
+        if installation.has_updated() {
+            self.apply_keys(nodes, wait).await?;
+            installation.converge(&start).await.map_err(failed)?;
+        }
+        let installed = installation.finish().await;
+        Ok(summary + &installed.map_err(|cause| failed(start.problem(cause)))?)
     }
 
     /// Returns whether the cluster may run after `apply` has failed. A template's keys get their policies last, and would
@@ -186,7 +204,7 @@ impl SeedFile {
         }
         if let Some((key, problem)) = rejected.into_iter().min_by_key(|(key, _)| key.line) {
             return Err(SeedFileError::Conflict {
-                file: key.template.as_ref().unwrap_or(&self.file).clone(),
+                file: key.file.clone(),
                 line: LineNumber(key.line),
                 problem,
             });
@@ -232,7 +250,7 @@ impl SeedFile {
     fn creation_failed(&self, group: &RegionSeeds<'_>, error: SeedError) -> SeedFileError {
         let (key, cause) = group.rejected(error);
         SeedFileError::CreationFailed {
-            file: key.template.as_ref().unwrap_or(&self.file).clone(),
+            file: key.file.clone(),
             line: LineNumber(key.line),
             cause,
         }
@@ -304,7 +322,9 @@ impl SeedFile {
             }
         }
         let keys = self.keys.iter().map(|key| (&key.seed.region, key));
-        for (region, key) in keys.chain(self.replicas_with_aliases()) {
+        let keys = keys.chain(self.replicas_with_aliases());
+        // The installation of a template reports its own differences.
+        for (region, key) in keys.filter(|(_, key)| !key.is_from_template) {
             for difference in key.seed.drift_warnings(&states[region]) {
                 text += &format!("  {}: {difference}\n", LineNumber(key.line));
             }

@@ -13,6 +13,7 @@ pub(super) fn required_by(command: &Command) -> Option<Feature> {
         | DisconnectCustomKeyStore(_)
         | CreateKeyInStore(_) => Some(Feature::KeyStores),
         StartHeldRotation(_) => Some(Feature::HeldRotations),
+        RecordStackResources(_) => Some(Feature::Stacks),
         // Every supported release knows these. A new command does not belong here.
         CreateKey(_)
         | EnableKey(_)

@@ -27,8 +27,8 @@ use crate::authorization::condition_keys::{
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::authorization::trace;
 use crate::{
-    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, State,
-    command, legacy,
+    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, SEED_FILE,
+    State, command, legacy,
 };
 
 /// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
@@ -67,6 +67,20 @@ pub fn permit_key<'s>(
     conditions: &dyn RequestConditions,
 ) -> Result<Permitted<'s>, Refusal> {
     permit_key_with(state, caller, key, action, conditions, GrantUse::Consider)
+}
+
+/// Passes the request that [`permit_key`] would evaluate to `inspect`, and decides nothing.
+pub fn inspect_key_request<T>(
+    state: &State,
+    caller: &Caller,
+    key: &Key,
+    action: &'static str,
+    conditions: &dyn RequestConditions,
+    inspect: impl FnOnce(&AuthorizationRequest<'_>) -> T,
+) -> T {
+    let identity = CallerIdentity::resolve(state, caller);
+    let check = AccessCheck::new(state, identity, action, conditions);
+    check.with_request(&state.key_arn(key.reference()), Some(key), inspect)
 }
 
 /// Authorizes an action on a key by the rules before [`Feature::Authorization`].
@@ -256,7 +270,10 @@ impl<'a> AccessCheck<'a> {
             }
             GrantUse::Ignore => None,
         };
-        let policy = match &key.policy {
+        // The principal that deploys a stack is unknown, so it is assumed to have permission for the stack's own keys.
+        let is_deployer =
+            caller.conditions.contains_key(SEED_FILE) && self.state.stacks().get(&arn).is_some();
+        let policy = match key.policy.as_ref().filter(|_| !is_deployer) {
             None => KeyPolicy::Default,
             // A policy that an earlier version stored, and that cannot be parsed by the current rules, allows nothing.
             Some(stored) => stored

@@ -314,6 +314,7 @@ impl RequestConditions for Command {
             | Self::RotateKeys(_)
             | Self::StartHeldRotation(_)
             | Self::CompleteRotations(_)
+            | Self::RecordStackResources(_)
             | Self::Deliver(_)
             | Self::DeliverWithBacklog(_)
             | Self::Delivered(_)

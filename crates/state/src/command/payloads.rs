@@ -17,6 +17,7 @@ use crate::records::catch_up::IdentityBacklog;
 use crate::records::family::Message;
 use crate::records::key::{KeyRef, MaterialVersion};
 use crate::records::recovery::RecoveryStep;
+use crate::records::stack::StackResource;
 use crate::{
     AutomaticRotation, DomainKeyConfirmation, GrantTerms, Identity, IdentityName, ImportTerms,
     KeyStoreBackend, KeyStoreChanges, KeyStoreRef, KeyUse, ResealedSecrets,
@@ -552,6 +553,13 @@ pub struct CompleteRotations {
     /// Each key with its new material, so that a late command cannot complete a later rotation. Only the first 256
     /// count.
     pub rotations: Vec<(KeyRef, MaterialId)>,
+}
+
+/// Records which resources belong to CloudFormation stacks. Internal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordStackResources {
+    /// Each resource's ARN with its record, or with `None` if it no longer belongs to a stack.
+    pub changes: Vec<(String, Option<StackResource>)>,
 }
 
 /// An automatic rotation that is due, with its new key material.

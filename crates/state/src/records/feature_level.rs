@@ -100,6 +100,8 @@ pub enum Feature {
     ExpiredMaterialDeletion,
     /// The on-demand rotation of a key without replicas can stay pending.
     HeldRotations,
+    /// The state records the resources of stacks, and a key's policy does not restrict the key's own stack.
+    Stacks,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -160,6 +162,7 @@ impl Feature {
             | Self::UpgradeTracking
             | Self::ReplicaErrorFirst
             | Self::ExpiredMaterialDeletion
+            | Self::Stacks
             | Self::HeldRotations => const { supported(16) },
         }
     }

@@ -18,4 +18,5 @@ pub(crate) mod managed_policy;
 pub(crate) mod recovery;
 pub(crate) mod rotation;
 pub(crate) mod row;
+pub(crate) mod stack;
 pub(crate) mod stored_policy;

@@ -23,6 +23,7 @@ use crate::records::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
 use crate::records::last_use::LastUse;
 use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
+use crate::records::stack::StackResource;
 
 /// One entry of the state. Snapshots and the digest are built from encoded rows, so released variants must never change
 /// their meaning or position.
@@ -129,6 +130,7 @@ pub(crate) enum Row {
     },
     /// The feature level before an upgrade, until every other Region is known to have reached this Region's level.
     UpgradedFrom(u32),
+    StackResource(Box<StackResource>),
 }
 
 impl Row {
@@ -167,6 +169,7 @@ pub(crate) enum RowName<'a> {
     CatchUp(&'a Region),
     StagedIdentity(&'a Region, &'a IdentityName),
     UpgradedFrom,
+    StackResource(&'a str),
 }
 
 /// The Region-wide values, which the state stores together in one row.

@@ -563,6 +563,13 @@ impl State {
             .chain(removed)
             .chain(self.staging.rows())
             .chain(self.upgraded_from.map(Row::UpgradedFrom))
+            .chain(
+                self.stacks
+                    .iter()
+                    .cloned()
+                    .map(Box::new)
+                    .map(Row::StackResource),
+            )
             .chain(self.log_loss.clone().map(Row::LogLoss))
             .chain(self.is_new_region.then_some(Row::NewRegion))
             .chain(

@@ -450,6 +450,7 @@ impl Script {
                 | Command::RaiseFeatureLevel(_)
                 | Command::RotateKeys(_)
                 | Command::CompleteRotations(_)
+                | Command::RecordStackResources(_)
                 | Command::Deliver(_)
                 | Command::Delivered(_)
                 | Command::DeferMessages(_)

@@ -1,218 +1,340 @@
-//! Creates a template's identities and sets its key policies, once its keys, aliases and replicas exist.
+//! Installs the templates in a running cluster, and compares what exists with them.
 //!
-//! The policies come last for two reasons. They bind to the unique IDs of the template's roles, and they may not allow
-//! the root user, which creates the aliases and replicas. A key that has no stored policy yet is unfinished, so the next
-//! start completes an interrupted load. The endpoint opens only afterwards.
+//! 1. Every Region records which resources belong to the stacks, so that a later start can tell what was removed.
+//! 2. The caller creates the missing keys, aliases and replicas, as for any seed file.
+//! 3. The missing identities are created, and the new keys get their policies, which bind to the roles' unique IDs. A key
+//!    without a stored policy is unfinished, so the next start completes an interrupted load.
+//! 4. The resources that the templates no longer have are handled.
+//!
+//! One comparison yields both a difference and the change that resolves it, so the notice and `--update-stacks` cannot
+//! disagree. Without that flag nothing that exists is changed, because a restart must not restore a revoked permission.
 
-use std::convert::Infallible;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_authz::normalize_policy;
-use keyrum_consensus::ReadMode;
-use keyrum_service::{
-    AuditTrace, IamTransaction, KeyInput, PutKeyPolicyInput, RequestContext, Service, ServiceError,
-};
-use keyrum_state::{Caller, FEATURE_LEVEL_SUPPORTED, Identity, SEED_FILE, State, StoredPolicy};
-use keyrum_types::{AccountId, KeyState};
+use keyrum_service::{IamTransaction, KeySeed, Service};
+use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, Stacks};
+use keyrum_types::{Region, alias_arn, key_arn};
 use tokio::time::{Instant, sleep};
 
+use self::difference::{Differences, Notice, label};
+use self::identity_update::{ChangedIds, arn_if_from_template};
+use self::key_update::{KeyUpdate, WantedKey};
+use self::regions::{BATCH_SIZE, Regions};
+use super::catalog::Catalog;
 use super::keys::FinalSettings;
 use super::node::{Position, Result};
-use crate::seed::apply::RegionServices;
+
+mod difference;
+mod identity_update;
+mod key_update;
+mod leftovers;
+mod ownership;
+mod regions;
+mod unrecorded;
 
 /// How long to wait for a new cluster to reach its feature level.
 const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(10);
-/// The number of identities that are created concurrently.
-const BATCH_SIZE: usize = 64;
-const KEPT: &str =
-    "and was left unchanged; to load it again, use --ephemeral or another data directory";
 
 /// The parts of a template that a key seed cannot express.
-pub(in crate::seed) struct Deployment {
+pub(in crate::seed) struct StackContents {
     /// The managed policies, users and roles, in this order.
     pub(super) identities: Vec<(Position, Identity)>,
     pub(super) final_settings: Vec<FinalSettings>,
     /// The list of loaded and skipped resources.
     pub(super) report: String,
+    pub(in crate::seed) catalog: Catalog,
 }
 
-enum Outcome {
-    Created,
-    Unchanged,
-    /// The identity was changed or deleted. As with an identity file, a restart must not restore a permission.
-    Kept(&'static str),
+/// One installation of the templates.
+pub(in crate::seed) struct Installation<'a> {
+    contents: &'a StackContents,
+    /// The keys of all seed files.
+    seeds: Vec<&'a KeySeed>,
+    regions: Regions<'a>,
+    /// Whether to change and remove existing resources.
+    update: bool,
+    /// The templates' resources.
+    wanted: Stacks,
+    /// The same with what earlier templates have left.
+    recorded: Stacks,
+    /// The ARNs that were missing at first from a cluster that had stacks.
+    missing: Vec<String>,
+    identities_created: usize,
+    notice: Notice,
 }
 
-impl Deployment {
-    /// Creates the missing identities, finishes the new keys, and returns the summary.
-    pub(in crate::seed) async fn install(&self, nodes: &RegionServices<'_>) -> Result<String> {
+impl<'a> Installation<'a> {
+    /// Records the stacks' resources.
+    pub(in crate::seed) async fn begin(
+        contents: &'a StackContents,
+        seeds: Vec<&'a KeySeed>,
+        nodes: &'a BTreeMap<Region, &'a Service>,
+        update: bool,
+    ) -> Result<Self, String> {
         let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
         let is_behind =
             |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
         while nodes.values().any(is_behind) && Instant::now() < deadline {
             sleep(Duration::from_millis(10)).await;
         }
-        let (mut created, mut notes) = (0, String::new());
-        let kinds = self.identities.chunk_by(|(_, one), (_, next)| {
+        let regions = Regions::read(nodes).await?;
+        let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
+        let wanted = ownership::of_templates(&contents.catalog, &seeds, &identities);
+        let (mut earlier, mut notice) = (regions.recorded(), Notice::default());
+        let is_first = earlier.is_empty();
+        if is_first || earlier.iter().any(|resource| resource.root.is_none()) {
+            let (found, unchecked) = unrecorded::find(&regions, &contents.catalog, &wanted).await;
+            for resource in found.iter() {
+                if earlier
+                    .get(&resource.arn)
+                    .map_or(is_first, |known| known.root.is_none())
+                {
+                    earlier.insert(resource.clone());
+                }
+            }
+            for region in unchecked {
+                let remark = "its history is incomplete, so keys and aliases that were removed from a template before version 1.5 cannot be found";
+                notice
+                    .remarks
+                    .insert(region.to_string(), [remark.to_owned()].into());
+            }
+        }
+        let recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
+        regions.record(&recorded).await?;
+        let arns = wanted.iter().map(|resource| resource.arn.clone());
+        let missing = arns
+            .filter(|arn| !earlier.is_empty() && regions.find(arn).is_none())
+            .collect();
+        Ok(Self {
+            contents,
+            seeds,
+            regions,
+            update,
+            wanted,
+            recorded,
+            missing,
+            identities_created: 0,
+            notice,
+        })
+    }
+
+    /// Creates, compares or updates the identities, and then the keys and aliases. `start` is the position for an error
+    /// that concerns no resource.
+    pub(in crate::seed) async fn converge(&mut self, start: &Position) -> Result<()> {
+        let contents = self.contents;
+        let changed_ids = |regions: &Regions<'_>| {
+            ChangedIds::find(
+                regions.home_state(),
+                contents.identities.iter().map(|(_, identity)| identity),
+            )
+        };
+        let ids = changed_ids(&self.regions);
+        let kinds = contents.identities.chunk_by(|(_, one), (_, next)| {
             std::mem::discriminant(one) == std::mem::discriminant(next)
         });
-        for batch in kinds.flat_map(|identities| identities.chunks(BATCH_SIZE)) {
-            let outcomes =
-                join_all(batch.iter().map(|(_, identity)| create(nodes, identity))).await;
-            for ((at, identity), outcome) in batch.iter().zip(outcomes) {
-                match outcome.map_err(|cause| at.problem(cause))? {
-                    Outcome::Created => created += 1,
-                    Outcome::Unchanged => {}
-                    Outcome::Kept(reason) => {
-                        notes += &format!("  {} {reason} {KEPT}\n", identity.name())
-                    }
+        let batches = Vec::from_iter(kinds.flat_map(|identities| identities.chunks(BATCH_SIZE)));
+        for batch in batches {
+            let results = join_all(
+                batch
+                    .iter()
+                    .map(|(_, identity)| self.install_identity(identity, &ids)),
+            )
+            .await;
+            for ((at, identity), result) in batch.iter().zip(results) {
+                let (is_created, differences) = result.map_err(|cause| at.problem(cause))?;
+                self.identities_created += usize::from(is_created);
+                let record = ownership::of_identity(&self.recorded, identity);
+                self.notice.add(
+                    &record.map_or_else(|| identity.name().to_string(), label),
+                    differences,
+                );
+            }
+        }
+        self.regions
+            .refresh()
+            .await
+            .map_err(|cause| start.problem(cause))?;
+        let ids = changed_ids(&self.regions);
+        for batch in contents.final_settings.chunks(BATCH_SIZE) {
+            let results = join_all(
+                batch
+                    .iter()
+                    .map(|settings| self.install_key(settings, &ids)),
+            )
+            .await;
+            for (settings, result) in batch.iter().zip(results) {
+                for (arn, differences) in
+                    result.map_err(|cause| settings.at.problem(self.with_hint(cause)))?
+                {
+                    self.notice
+                        .add(&self.recorded.get(&arn).map_or(arn, label), differences);
                 }
             }
         }
-        for batch in self.final_settings.chunks(BATCH_SIZE) {
-            let results = join_all(batch.iter().map(|settings| finish(nodes, settings))).await;
-            for (
-                FinalSettings {
-                    at, region, key, ..
-                },
-                matches,
-            ) in batch.iter().zip(results)
+        Ok(())
+    }
+
+    /// Names the flag in an error that an outdated resource may have caused, such as a new key's deleted principal.
+    fn with_hint(&self, cause: String) -> String {
+        if self.update || self.notice.changes.is_empty() {
+            return cause;
+        }
+        format!(
+            "{cause} (other resources differ from the templates, which --update-stacks resolves)"
+        )
+    }
+
+    /// Returns whether existing resources were changed.
+    pub(in crate::seed) fn has_updated(&self) -> bool {
+        self.update && !self.notice.changes.is_empty()
+    }
+
+    /// Returns whether the identity was created, and how it differed.
+    async fn install_identity(
+        &self,
+        identity: &Identity,
+        ids: &ChangedIds,
+    ) -> Result<(bool, Differences), String> {
+        let parts =
+            ownership::of_identity(&self.recorded, identity).map(|record| record.parts.clone());
+        let parts = parts.unwrap_or_default();
+        let run = |transaction: &mut IamTransaction<'_>| {
+            let state = transaction.state;
+            let wanted = identity_update::prepare(state, identity, ids, transaction.now());
+            let Some(existing) = transaction.get(identity.name()) else {
+                let mut found = Differences::default();
+                if state.deletion_revision(&identity.name()).is_some() {
+                    found
+                        .changes
+                        .push("it was deleted earlier, although the template has it".to_owned());
+                }
+                let policies = wanted
+                    .iam_settings()
+                    .into_iter()
+                    .flat_map(|iam| iam.policy_arns());
+                let missing = policies.filter(|arn| state.managed_policy_document(arn).is_none());
+                found
+                    .changes
+                    .extend(missing.map(|arn| format!("it cannot be created before {arn}")));
+                transaction.put = (self.update || found.changes.is_empty()).then_some(wanted);
+                return (transaction.put.is_some(), found);
+            };
+            let (updated, mut found) = identity_update::update(state, existing, &wanted, &parts);
+            if !found.changes.is_empty() && arn_if_from_template(existing, "").is_none() {
+                found.remarks.append(&mut found.changes);
+                found.remarks.push("no template created it; delete it, so that an update can create the template's".to_owned());
+            } else if !found.changes.is_empty() && self.update {
+                transaction.delete = Some(existing.name()).filter(|name| *name != updated.name());
+                transaction.put = Some(updated);
+            }
+            (false, found)
+        };
+        self.regions.transact(identity, run).await
+    }
+
+    /// Returns the ARNs of a key and its aliases, each with its differences.
+    async fn install_key(
+        &self,
+        settings: &FinalSettings,
+        ids: &ChangedIds,
+    ) -> Result<Vec<(String, Differences)>, String> {
+        let FinalSettings { region, key, .. } = settings;
+        let state = &self.regions.states[region];
+        let arn = key_arn(region, key.account, key.id);
+        let Some(existing) = state.key(*key) else {
+            // A replica that is still on its way must not stay unfinished.
+            let mut families = self
+                .regions
+                .states
+                .values()
+                .filter_map(|state| state.family(*key));
+            if families.any(|family| family.roster.contains_key(region)) {
+                return Err(format!("the replica has not arrived in {region} yet"));
+            }
+            return Ok(Vec::new());
+        };
+        let seed = self
+            .seeds
+            .iter()
+            .find(|seed| seed.key == *key && seed.regions().any(|own| own == region));
+        let seed = *seed.expect("every key of a template has a seed");
+        let parts = &self
+            .recorded
+            .get(&arn)
+            .map(|record| record.parts.clone())
+            .unwrap_or_default();
+        let wanted = WantedKey {
+            seed,
+            policy: ids.apply(&settings.policy),
+            is_enabled: settings.is_enabled,
+            parts,
+        };
+        let mut updates = vec![(
+            arn,
+            existing.policy.is_none(),
+            KeyUpdate::of_key(state, existing, wanted),
+        )];
+        for alias in seed.aliases_in(region) {
+            updates.push((
+                alias_arn(region, key.account, alias),
+                false,
+                KeyUpdate::of_alias(state, alias, *key),
+            ));
+        }
+        let mut found = Vec::new();
+        for (arn, is_unfinished, update) in updates {
+            if is_unfinished || self.update {
+                for command in update.commands {
+                    let executed = self.regions.nodes[region]
+                        .execute_for_seed(Some(key.account), command)
+                        .await;
+                    executed.map_err(|error| error.to_string())?;
+                }
+            }
+            found.extend((!is_unfinished).then_some((arn, update.differences)));
+        }
+        Ok(found)
+    }
+
+    /// Handles the resources that the templates no longer have, and returns the summary.
+    pub(in crate::seed) async fn finish(mut self) -> Result<String, String> {
+        self.regions.refresh().await?;
+        leftovers::handle(
+            &self.regions,
+            &self.contents.catalog,
+            &mut self.recorded,
+            &mut self.notice,
+            self.update,
+        )
+        .await;
+        for resource in self.wanted.iter() {
+            let (exists, label) = (self.regions.find(&resource.arn).is_some(), label(resource));
+            if exists
+                && self.missing.contains(&resource.arn)
+                && !self.notice.changes.contains_key(&label)
             {
-                if !matches.map_err(|error| at.problem(error.to_string()))? {
-                    notes += &format!(
-                        "  the policy of key {} in {region} differs from the template {KEPT}\n",
-                        key.id
-                    );
-                }
+                self.notice.created.push(label);
+            } else if !exists && resource.key_id().is_some() {
+                let remark =
+                    "it was not created, because only an enabled primary key can be replicated";
+                self.notice
+                    .remarks
+                    .insert(label, [remark.to_owned()].into());
+            }
+            // The parts of earlier templates are gone now.
+            if self.update {
+                self.recorded.insert(resource.clone());
             }
         }
-        let existing = self.identities.len() - created;
+        self.regions.record(&self.recorded).await?;
+        let created = self.identities_created;
         Ok(format!(
-            "keyrum: roles, users and managed policies: {created} created, {existing} already existed\n{}{notes}",
-            self.report
+            "keyrum: roles, users and managed policies: {created} created, {} already existed\n{}{}",
+            self.contents.identities.len() - created,
+            self.contents.report,
+            self.notice.render(self.update)
         ))
     }
-}
-
-fn root_context(node: &Service, account: AccountId) -> RequestContext {
-    let conditions = [(SEED_FILE.to_owned(), Vec::new())].into();
-    RequestContext {
-        caller: Caller {
-            conditions,
-            ..Caller::root(node.region(), account)
-        },
-        mode: ReadMode::Linearizable,
-        request_id: [0; 16],
-        trace: AuditTrace::default(),
-        dry_run: false,
-    }
-}
-
-/// Creates an identity in the home Region as the IAM API does, unless the cluster has ever had it.
-async fn create(nodes: &RegionServices<'_>, identity: &Identity) -> Result<Outcome, String> {
-    let home = nodes
-        .values()
-        .next()
-        .map(|node| node.identities().identity_home());
-    let node = home
-        .and_then(|home| nodes.get(&home))
-        .ok_or("the Region that manages identities is not running")?;
-    let account = identity
-        .name()
-        .account()
-        .expect("a template has no session keys");
-    let put = |transaction: &mut IamTransaction<'_>| {
-        let state = transaction.state;
-        Ok::<_, Infallible>(match transaction.get(identity.name()) {
-            Some(existing) if comparable(state, existing) == comparable(state, identity) => {
-                Outcome::Unchanged
-            }
-            Some(_) => Outcome::Kept("differs from the template"),
-            None if state.deletion_revision(&identity.name()).is_some() => {
-                Outcome::Kept("was deleted earlier")
-            }
-            None => {
-                let mut identity = identity.clone();
-                match &mut identity {
-                    Identity::Role(role) => {
-                        role.trust = StoredPolicy::new(state.bind_policy(role.trust.text()))
-                    }
-                    Identity::Policy(policy) => policy
-                        .versions
-                        .values_mut()
-                        .for_each(|version| version.created = transaction.now()),
-                    _ => {}
-                }
-                transaction.put = Some(identity);
-                Outcome::Created
-            }
-        })
-    };
-    let context = root_context(node, account);
-    let Ok(outcome) = node
-        .identities()
-        .run_iam_request(&context, None, put)
-        .await
-        .map_err(|error| error.to_string())?;
-    Ok(outcome)
-}
-
-/// Returns the parts of an identity that decide its permissions.
-fn comparable<'a>(state: &State, identity: &'a Identity) -> impl PartialEq + use<'a> {
-    let (parts, document) = match identity {
-        Identity::User(user) => (Some((&user.path, &user.tags, &user.policies)), None),
-        Identity::Role(role) => (
-            Some((&role.path, &role.tags, &role.policies)),
-            Some(&role.trust),
-        ),
-        Identity::Policy(policy) => (
-            None,
-            policy
-                .versions
-                .get(&policy.default_version)
-                .map(|version| &version.document),
-        ),
-        _ => (None, None),
-    };
-    let document = document.map(|document| state.bind_policy(document.text()).into_owned());
-    (parts, document, identity.iam_settings())
-}
-
-/// Sets the state and policy of an unfinished key. Returns whether the key has the template's policy.
-async fn finish(
-    nodes: &RegionServices<'_>,
-    settings: &FinalSettings,
-) -> Result<bool, ServiceError> {
-    let node = nodes[&settings.region];
-    let (state, key_id) = (node.state_to_seed().await?, settings.key.id.to_string());
-    let key = state.key(settings.key);
-    if let Some(stored) = key.and_then(|key| key.policy.as_ref()) {
-        let normalize =
-            |text| normalize_policy(&state.bind_policy(text), state.region().partition());
-        return Ok(normalize(stored.text()) == normalize(&settings.policy));
-    }
-    // Seeding has warned about a replica that it cannot create. One that is still on its way must not stay unfinished.
-    let is_expected = |node: &&Service| {
-        let state = node.group().state();
-        state
-            .family(settings.key)
-            .is_some_and(|family| family.roster.contains_key(&settings.region))
-    };
-    if key.is_none() && !nodes.values().any(is_expected) {
-        return Ok(true);
-    }
-    let context = root_context(node, settings.key.account);
-    if !settings.is_enabled && key.is_none_or(|key| key.state != KeyState::PendingImport) {
-        let key_id = key_id.clone();
-        node.disable_key(&context, KeyInput { key_id }).await?;
-    }
-    // The lockout safety check concerns the principal that deploys the stack, which is unknown.
-    let input = PutKeyPolicyInput {
-        key_id,
-        policy_name: None,
-        policy: settings.policy.clone(),
-        bypass_lockout_check: true,
-    };
-    node.put_key_policy(&context, input).await.map(|()| true)
 }

@@ -360,6 +360,10 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             json!({ "event": "RegionRemoved", "region": region.as_str() })
         }
         Event::DrainCanceled => json!({ "event": "DrainCanceled" }),
+        Event::StackResourceRecorded { arn, resource } => {
+            let name = resource.as_ref().map(|resource| resource.qualified_name());
+            json!({ "event": "StackResourceRecorded", "arn": arn, "logical_id": name })
+        }
         Event::UpgradeCompleted => json!({ "event": "UpgradeCompleted" }),
         Event::JoinCompleted => json!({ "event": "JoinCompleted" }),
         Event::LogLossRecorded { others } => {

@@ -104,6 +104,19 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "CompleteRotations" => Command::CompleteRotations(command::CompleteRotations {
             rotations: vec![(line.key(0), rotation(line).material.id); 2],
         }),
+        "RecordStackResources" => {
+            let key = line.key(0);
+            let arn = keyrum_types::key_arn(state.region(), key.account, key.id);
+            let resource = keyrum_state::StackResource {
+                arn: arn.clone(),
+                ..Default::default()
+            };
+            let changes = vec![(
+                arn,
+                Some(resource).filter(|_| !line.words.contains(&"forget")),
+            )];
+            command::RecordStackResources { changes }.into()
+        }
         "RotateKeys" => Command::RotateKeys(command::RotateKeys {
             rotations: line
                 .words

@@ -361,6 +361,9 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::MessageApplied { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),
         Event::RegionRemoved { region, first } => format!("{name} {region} first={first}"),
+        Event::StackResourceRecorded { resource, .. } => {
+            format!("{name} in_stack={}", resource.is_some())
+        }
         Event::DrainCanceled | Event::JoinCompleted | Event::UpgradeCompleted => {
             format!("{name} here")
         }
@@ -629,6 +632,7 @@ variant_names!(
         IdentityMerged,
         JoinCompleted,
         UpgradeCompleted,
+        StackResourceRecorded,
         IdentitiesAwaited,
         IdentityStaged,
         StagedIdentitiesDiscarded,

@@ -1,0 +1,130 @@
+//! The ways in which a cluster differs from its templates, and the notice that lists them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_state::StackResource;
+
+/// The differences of one resource.
+#[derive(Default)]
+pub(super) struct Differences {
+    /// Those that an update applies.
+    pub(super) changes: Vec<String>,
+    /// Those that an update leaves.
+    pub(super) remarks: Vec<String>,
+}
+
+/// Returns the name under which a tag or policy is shown, and stored in [`StackResource::parts`].
+pub(super) fn part(kind: &str, name: &str) -> String {
+    format!("{kind} {name}")
+}
+
+impl Differences {
+    /// Sets a property to the template's value.
+    pub(super) fn set<T: PartialEq + Clone>(
+        &mut self,
+        property: &str,
+        current: &mut T,
+        wanted: &T,
+    ) {
+        if current != wanted {
+            self.differs(property);
+            current.clone_from(wanted);
+        }
+    }
+
+    pub(super) fn differs(&mut self, property: &str) {
+        self.changes
+            .push(format!("the {property} differs from the template"));
+    }
+
+    /// Returns the template's tags or policies, together with the current ones that no template has set. `parts` names
+    /// those that one has set.
+    pub(super) fn merge<V: PartialEq + Clone>(
+        &mut self,
+        kind: &str,
+        current: &BTreeMap<String, V>,
+        wanted: &BTreeMap<String, V>,
+        parts: &BTreeSet<String>,
+    ) -> BTreeMap<String, V> {
+        let mut merged = wanted.clone();
+        for name in BTreeSet::from_iter(current.keys().chain(wanted.keys())) {
+            let part = part(kind, name);
+            match (current.get(name), wanted.get(name)) {
+                (current, wanted) if current == wanted => {}
+                (Some(_), Some(_)) => self.differs(&part),
+                (None, _) => self
+                    .changes
+                    .push(format!("the {part} is only in the template")),
+                (Some(_), None) if parts.contains(&part) => self
+                    .changes
+                    .push(format!("the {part} is no longer in the template")),
+                (Some(value), None) => {
+                    self.remarks
+                        .push(format!("the {part} was added outside the template"));
+                    merged.insert(name.clone(), value.clone());
+                }
+            }
+        }
+        merged
+    }
+}
+
+/// Returns the name of a resource in a notice.
+pub(super) fn label(resource: &StackResource) -> String {
+    if resource.logical_id.is_empty() {
+        resource.arn.clone()
+    } else {
+        format!("{} ({})", resource.qualified_name(), resource.arn)
+    }
+}
+
+/// The differences of all resources, each by the resource's label.
+#[derive(Default)]
+pub(super) struct Notice {
+    /// The resources that were added to a cluster which already had stacks.
+    pub(super) created: Vec<String>,
+    pub(super) changes: BTreeMap<String, BTreeSet<String>>,
+    pub(super) remarks: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Notice {
+    pub(super) fn add(&mut self, label: &str, differences: Differences) {
+        for (section, lines) in [
+            (&mut self.changes, differences.changes),
+            (&mut self.remarks, differences.remarks),
+        ] {
+            if !lines.is_empty() {
+                section.entry(label.to_owned()).or_default().extend(lines);
+            }
+        }
+    }
+
+    pub(super) fn render(&self, is_applied: bool) -> String {
+        let mut text = String::new();
+        for label in &self.created {
+            text += &format!("keyrum: created {label}, which the cluster lacked\n");
+        }
+        let heading = if is_applied {
+            "--update-stacks has resolved these differences"
+        } else {
+            "warning: these resources differ from the templates, and were left unchanged; to update them, start with \
+             --update-stacks"
+        };
+        for (heading, section) in [
+            (heading, &self.changes),
+            (
+                "warning: a stack update does not change these differences",
+                &self.remarks,
+            ),
+        ] {
+            if !section.is_empty() {
+                text += &format!("keyrum: {heading}:\n");
+            }
+            for (label, lines) in section {
+                text += &format!("  {label}\n");
+                text.extend(lines.iter().map(|line| format!("    {line}\n")));
+            }
+        }
+        text
+    }
+}

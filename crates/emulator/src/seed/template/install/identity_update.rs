@@ -1,0 +1,220 @@
+//! Compares roles, users and managed policies with their templates, and returns the identities to store.
+//!
+//! An update keeps an identity's unique ID, creation date, access keys and groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_state::{
+    IamSettings, Identity, ManagedPolicy, POLICY_VERSIONS_MAX, Role, State, StoredPolicy, User,
+};
+use keyrum_types::UnixMillis;
+
+use super::difference::{Differences, part};
+use super::key_update::TAG;
+
+const INLINE: &str = "inline policy";
+const ATTACHED: &str = "attached policy";
+
+/// Returns the ARN of an identity that a template has created. Its unique ID is hexadecimal, whereas all others are in
+/// base 32. One in 17 million of those looks the same.
+pub(super) fn arn_if_from_template(identity: &Identity, partition: &str) -> Option<String> {
+    let (id, arn) = match identity {
+        Identity::Role(role) => (&role.id, role.arn(partition)),
+        Identity::User(user) => (&user.id, user.arn(partition)),
+        Identity::Policy(policy) => (&policy.id, policy.arn(partition)),
+        _ => return None,
+    };
+    id.bytes()
+        .skip("AROA".len())
+        .all(|byte| byte.is_ascii_hexdigit())
+        .then_some(arn)
+}
+
+/// Returns the names of a role's or user's tags and policies.
+pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
+    let (Identity::Role(Role {
+        tags,
+        policies,
+        iam,
+        ..
+    })
+    | Identity::User(User {
+        tags,
+        policies,
+        iam,
+        ..
+    })) = identity
+    else {
+        return BTreeSet::new();
+    };
+    let tags = tags.keys().map(|name| part(TAG, name));
+    let inline = policies.keys().map(|name| part(INLINE, name));
+    tags.chain(inline)
+        .chain(iam.attached.iter().map(|arn| part(ATTACHED, arn)))
+        .collect()
+}
+
+/// The unique IDs that `RoleId` gives in the templates, each with the role's actual ID where that is another.
+pub(super) struct ChangedIds(Vec<(String, String)>);
+
+impl ChangedIds {
+    pub(super) fn find<'a>(state: &State, wanted: impl Iterator<Item = &'a Identity>) -> Self {
+        let changed = wanted.filter_map(|identity| {
+            let actual = state.identity(&identity.name())?.identity.unique_id()?;
+            let derived = identity.unique_id().filter(|derived| *derived != actual)?;
+            Some((derived.to_owned(), actual.to_owned()))
+        });
+        Self(changed.collect())
+    }
+
+    pub(super) fn apply(&self, policy: &str) -> String {
+        self.0
+            .iter()
+            .fold(policy.to_owned(), |text, (derived, actual)| {
+                text.replace(derived, actual)
+            })
+    }
+}
+
+/// Returns a template's identity as it would be created now.
+pub(super) fn prepare(
+    state: &State,
+    identity: &Identity,
+    ids: &ChangedIds,
+    now: UnixMillis,
+) -> Identity {
+    let (deletion, mut identity) = (state.deletion_revision(&identity.name()), identity.clone());
+    if let Identity::Role(role) = &mut identity {
+        role.trust = StoredPolicy::new(state.bind_policy(&ids.apply(role.trust.text())));
+    }
+    let (id, created, documents) = match &mut identity {
+        Identity::Role(Role {
+            id,
+            created,
+            policies,
+            ..
+        })
+        | Identity::User(User {
+            id,
+            created,
+            policies,
+            ..
+        }) => (id, created, Vec::from_iter(policies.values_mut())),
+        Identity::Policy(ManagedPolicy {
+            id,
+            created,
+            versions,
+            ..
+        }) => {
+            versions
+                .values_mut()
+                .for_each(|version| version.created = now);
+            (
+                id,
+                created,
+                versions
+                    .values_mut()
+                    .map(|version| &mut version.document)
+                    .collect(),
+            )
+        }
+        _ => return identity,
+    };
+    *created = now;
+    for document in documents {
+        *document = StoredPolicy::new(ids.apply(document.text()));
+    }
+    // The sessions and grants of a deleted identity must not work for its successor.
+    if let Some(revision) = deletion {
+        *id = format!("{id:.12}{revision:09X}");
+    }
+    identity
+}
+
+/// Returns `existing` with the properties of `wanted`, and the differences.
+pub(super) fn update(
+    state: &State,
+    existing: &Identity,
+    wanted: &Identity,
+    parts: &BTreeSet<String>,
+) -> (Identity, Differences) {
+    let (mut updated, mut found) = (existing.clone(), Differences::default());
+    match (&mut updated, wanted) {
+        (Identity::Role(role), Identity::Role(wanted)) => {
+            found.set("name", &mut role.name, &wanted.name);
+            found.set("path", &mut role.path, &wanted.path);
+            found.set(
+                "maximum session duration",
+                &mut role.session_seconds_max,
+                &wanted.session_seconds_max,
+            );
+            if state.bind_policy(role.trust.text()) != wanted.trust.text() {
+                found.set("trust policy", &mut role.trust, &wanted.trust);
+            }
+            role.tags = found.merge(TAG, &role.tags, &wanted.tags, parts);
+            role.policies = found.merge(INLINE, &role.policies, &wanted.policies, parts);
+            found.set("permissions boundary", &mut role.boundary, &None);
+            update_settings(&mut found, &mut role.iam, &wanted.iam, parts);
+        }
+        (Identity::User(user), Identity::User(wanted)) => {
+            found.set("name", &mut user.name, &wanted.name);
+            found.set("path", &mut user.path, &wanted.path);
+            user.tags = found.merge(TAG, &user.tags, &wanted.tags, parts);
+            user.policies = found.merge(INLINE, &user.policies, &wanted.policies, parts);
+            found.set("permissions boundary", &mut user.boundary, &None);
+            update_settings(&mut found, &mut user.iam, &wanted.iam, parts);
+            for group in state.groups_of(&user.iam) {
+                found.remarks.push(format!(
+                    "the user was added to the group {} outside the template",
+                    group.name
+                ));
+            }
+        }
+        (Identity::Policy(policy), Identity::Policy(wanted)) => {
+            update_policy(&mut found, policy, wanted)
+        }
+        _ => {}
+    }
+    (updated, found)
+}
+
+fn update_settings(
+    found: &mut Differences,
+    iam: &mut IamSettings,
+    wanted: &IamSettings,
+    parts: &BTreeSet<String>,
+) {
+    found.set("description", &mut iam.description, &wanted.description);
+    found.set(
+        "permissions boundary",
+        &mut iam.boundary_arn,
+        &wanted.boundary_arn,
+    );
+    let attached =
+        |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
+    iam.attached = found
+        .merge(ATTACHED, &attached(iam), &attached(wanted), parts)
+        .into_keys()
+        .collect();
+}
+
+/// As in CloudFormation, a new document becomes the default version, and displaces the oldest if there are too many.
+fn update_policy(found: &mut Differences, policy: &mut ManagedPolicy, wanted: &ManagedPolicy) {
+    found.set("name", &mut policy.name, &wanted.name);
+    found.set("path", &mut policy.path, &wanted.path);
+    found.set("description", &mut policy.description, &wanted.description);
+    let version = &wanted.versions[&wanted.default_version];
+    if policy
+        .versions
+        .get(&policy.default_version)
+        .is_none_or(|current| current.document != version.document)
+    {
+        found.differs("policy document");
+        policy.last_version += 1;
+        policy.default_version = policy.last_version;
+        policy.versions.insert(policy.last_version, version.clone());
+        if policy.versions.len() > POLICY_VERSIONS_MAX {
+            policy.versions.pop_first();
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads and changes the running Regions on behalf of the stacks.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use keyrum_service::{IamTransaction, Service};
+use keyrum_state::{Identity, Key, KeyRef, StackResource, Stacks, State, command};
+use keyrum_types::{AccountId, AliasName, Arn, Region, Resource};
+
+use super::identity_update::arn_if_from_template;
+
+/// The number of resources in one log entry, and the number that are changed concurrently.
+pub(super) const BATCH_SIZE: usize = 64;
+
+/// One node of each Region, with its state at the last [`refresh`](Self::refresh).
+pub(super) struct Regions<'a> {
+    pub(super) nodes: &'a BTreeMap<Region, &'a Service>,
+    pub(super) states: BTreeMap<Region, Arc<State>>,
+    /// The node of the Region that manages the identities.
+    home: &'a Service,
+    /// The identities that templates have created, by ARN without the partition.
+    identities: BTreeMap<String, Identity>,
+}
+
+/// A resource that exists.
+pub(super) enum Existing<'a> {
+    Key(&'a Region, &'a Key),
+    Alias(&'a Region, AliasName, KeyRef),
+    Identity(&'a Identity),
+}
+
+/// Returns `ACCOUNT:RESOURCE` of an IAM ARN. All partitions share the identities.
+pub(super) fn iam_resource(arn: &str) -> &str {
+    arn.split_once(":iam::").map_or(arn, |(_, rest)| rest)
+}
+
+impl<'a> Regions<'a> {
+    pub(super) async fn read(nodes: &'a BTreeMap<Region, &'a Service>) -> Result<Self, String> {
+        let home = nodes
+            .values()
+            .next()
+            .and_then(|node| nodes.get(&node.identities().identity_home()));
+        let home = home.ok_or("the Region that manages identities is not running")?;
+        let mut regions = Self {
+            nodes,
+            states: BTreeMap::new(),
+            home,
+            identities: BTreeMap::new(),
+        };
+        regions.refresh().await?;
+        Ok(regions)
+    }
+
+    pub(super) async fn refresh(&mut self) -> Result<(), String> {
+        for (region, node) in self.nodes {
+            let state = node
+                .state_to_seed()
+                .await
+                .map_err(|error| error.to_string())?;
+            self.states.insert(region.clone(), state);
+        }
+        let identities = self.home_state().identities().filter_map(|record| {
+            let arn = arn_if_from_template(&record.identity, "")?;
+            Some((iam_resource(&arn).to_owned(), record.identity.clone()))
+        });
+        self.identities = identities.collect();
+        Ok(())
+    }
+
+    pub(super) fn home_state(&self) -> &State {
+        &self.states[self.home.region()]
+    }
+
+    pub(super) fn find(&self, arn: &str) -> Option<Existing<'_>> {
+        let Some(parts) = Arn::parse(arn) else {
+            return self
+                .identities
+                .get(iam_resource(arn))
+                .map(Existing::Identity);
+        };
+        let (region, state) = self
+            .states
+            .get_key_value(&parts.region.parse::<Region>().ok()?)?;
+        let account = parts.account.parse().ok()?;
+        Some(match parts.resource {
+            Resource::Key(id) => Existing::Key(
+                region,
+                state.key(KeyRef {
+                    account,
+                    id: id.parse().ok()?,
+                })?,
+            ),
+            Resource::Alias(name) => {
+                let name = AliasName::new(name).ok()?;
+                let target = state.alias(account, &name)?.target;
+                Existing::Alias(region, name, target)
+            }
+        })
+    }
+
+    /// Returns the recorded resources. The Regions differ only if one is new or a start was interrupted.
+    pub(super) fn recorded(&self) -> Stacks {
+        let states = self
+            .states
+            .values()
+            .map(Arc::as_ref)
+            .chain([self.home_state()]);
+        Vec::from_iter(states.flat_map(|state| state.stacks().iter().cloned())).into()
+    }
+
+    /// Makes `stacks` the record of every Region. A Region that has it already gets no log entry.
+    pub(super) async fn record(&self, stacks: &Stacks) -> Result<(), String> {
+        for (region, state) in &self.states {
+            let changed = stacks
+                .iter()
+                .filter(|new| state.stacks().get(&new.arn) != Some(new));
+            let gone = state
+                .stacks()
+                .iter()
+                .filter(|old| stacks.get(&old.arn).is_none());
+            let change = |resource: &StackResource| {
+                (resource.arn.clone(), stacks.get(&resource.arn).cloned())
+            };
+            let changes = Vec::from_iter(changed.chain(gone).map(change));
+            for batch in changes.chunks(BATCH_SIZE) {
+                let command = command::RecordStackResources {
+                    changes: batch.to_vec(),
+                };
+                let recorded = self.nodes[region]
+                    .execute_for_seed(None, command.into())
+                    .await;
+                recorded.map_err(|error| error.to_string())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes an identity as the IAM API does.
+    pub(super) async fn transact<T>(
+        &self,
+        identity: &Identity,
+        run: impl Fn(&mut IamTransaction<'_>) -> T,
+    ) -> Result<T, String> {
+        let account: AccountId = identity
+            .name()
+            .account()
+            .expect("a template has no session keys");
+        let context = self.home.seed_context(account);
+        let run = move |transaction: &mut IamTransaction<'_>| Ok::<_, Infallible>(run(transaction));
+        let result = self
+            .home
+            .identities()
+            .run_iam_request(&context, None, run)
+            .await;
+        let Ok(result) = result.map_err(|error| error.to_string())?;
+        Ok(result)
+    }
+}

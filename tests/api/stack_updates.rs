@@ -1,0 +1,189 @@
+//! Edited templates, and the logical IDs of their resources.
+
+use std::path::Path;
+use std::process::Command;
+
+use keyrum_tests::http::RawRequest;
+use keyrum_tests::{Dev, keyrum};
+use serde_json::{Value, json};
+
+use crate::api::seed::stop;
+
+/// `<<A|B>>` is A in the first version and B in the second. The root user may not change the key's policy.
+const TEMPLATE: &str = "
+Resources:
+  App1ABCC5F0:
+    Type: AWS::IAM::Role
+    Properties:
+      AssumeRolePolicyDocument: &trust
+        Statement: {Effect: Allow, Action: sts:AssumeRole, Principal: {Service: lambda.amazonaws.com}}
+      Policies:
+        - PolicyName: <<old|new>>
+          PolicyDocument: {Statement: {Effect: Allow, Action: 'kms:<<Encrypt|Decrypt>>', Resource: '*'}}
+  Key:
+    Type: AWS::KMS::Key
+    Properties:
+      Description: <<one|two>>
+      EnableKeyRotation: <<false|true>>
+      Tags: [{Key: <<a|b>>, Value: x}]
+      KeyPolicy:
+        Statement: {Sid: <<One|Two>>, Effect: Allow, NotAction: 'kms:Put*', Resource: '*', Principal: {AWS: !Ref AWS::AccountId}}
+  Alias: {Type: AWS::KMS::Alias, Properties: {AliasName: alias/app, TargetKeyId: !Ref <<Old|Key>>}}
+<<  Old: {Type: AWS::KMS::Key}
+  Kept: {Type: AWS::KMS::Key, DeletionPolicy: Retain}
+  OldRole: {Type: AWS::IAM::Role, Properties: {AssumeRolePolicyDocument: *trust}}|>>
+Outputs:
+  KeyArn: {Value: !GetAtt Key.Arn}
+";
+
+async fn start(dir: &Path, version: usize, flags: &[&str]) -> Dev {
+    let pieces = TEMPLATE.split("<<").flat_map(|piece| piece.split(">>"));
+    let text =
+        String::from_iter(pieces.map(|piece| piece.split('|').nth(version).unwrap_or(piece)));
+    std::fs::write(dir.join("app.yaml"), text).unwrap();
+    let [data, file] = ["data", "app.yaml"].map(|name| dir.join(name).display().to_string());
+    let args = [
+        "--nodes=1",
+        "--regions=us-east-1",
+        "--data",
+        &data,
+        "--seed-file",
+        &file,
+    ];
+    Dev::start(&[&args, flags].concat()).await
+}
+
+/// Returns whether a command succeeded, and everything that it printed.
+fn run(dev: &Dev, line: &str) -> (bool, String) {
+    let mut command = Command::new(keyrum());
+    let output = command
+        .args(line.split(' '))
+        .env("KEYRUM_DATA", dev.ready.data())
+        .output()
+        .unwrap();
+    (
+        output.status.success(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+async fn kms(dev: &Dev, operation: &str, body: Value) -> Value {
+    RawRequest::kms(operation, body.to_string())
+        .send(&dev.ready.endpoint)
+        .await
+        .unwrap()
+        .json()
+}
+
+/// Catches an edit that is not reported, that applies without the flag or not with it, and an update that loses key
+/// material or what the API has added.
+#[tokio::test]
+async fn every_edit_is_reported_and_applied_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = start(dir.path(), 0, &[]).await;
+    let [key, old, kept] = ["Key", "Old", "Kept"]
+        .map(|id| json!({ "KeyId": dev.ready.stacks[0]["resources"][id]["id"] }));
+    let encrypted = kms(
+        &dev,
+        "Encrypt",
+        json!({ "KeyId": "alias/app", "Plaintext": "eA==" }),
+    )
+    .await;
+    let decrypt = json!({ "CiphertextBlob": encrypted["CiphertextBlob"] });
+    let own_tag = json!({ "TagKey": "mine", "TagValue": "x" });
+    kms(
+        &dev,
+        "TagResource",
+        json!({ "KeyId": key["KeyId"], "Tags": [own_tag] }),
+    )
+    .await;
+    stop(dev).await;
+
+    for flags in [&[][..], &["--update-stacks"]] {
+        let dev = start(dir.path(), 1, flags).await;
+        let output = dev.output();
+        for expected in [
+            "--update-stacks",
+            "description differs",
+            "rotation differs",
+            "key policy differs",
+            "tag a is no longer",
+            "tag b is only",
+            "tag mine was added",
+            "policy old is no longer",
+            "policy new is only",
+            "alias points to",
+            "app.Old (",
+            "app.Kept (",
+            "app.OldRole (",
+        ] {
+            assert!(output.contains(expected), "{expected}: {output}");
+        }
+        for line in ["policy explain App Encrypt Key", "identity show OldRole"] {
+            assert_eq!(run(&dev, line).0, flags.is_empty(), "{line}");
+        }
+        stop(dev).await;
+    }
+
+    let dev = start(dir.path(), 1, &[]).await;
+    assert!(
+        !dev.output().contains("--update-stacks"),
+        "{}",
+        dev.output()
+    );
+    assert_eq!(
+        kms(&dev, "ListResourceTags", key).await["Tags"],
+        json!([{ "TagKey": "b", "TagValue": "x" }, own_tag])
+    );
+    for (key, state) in [(old, "Disabled"), (kept, "Enabled")] {
+        assert_eq!(
+            kms(&dev, "DescribeKey", key).await["KeyMetadata"]["KeyState"],
+            state
+        );
+    }
+    stop(dev).await;
+
+    let dev = start(dir.path(), 0, &["--update-stacks"]).await;
+    assert_eq!(kms(&dev, "Decrypt", decrypt).await["Plaintext"], "eA==");
+    assert!(run(&dev, "identity show OldRole").0);
+}
+
+/// Catches a command that does not accept a logical ID, an AWS request that does, and an identity without a date.
+#[tokio::test]
+async fn logical_ids_name_roles_and_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = start(dir.path(), 1, &[]).await;
+    let stack = &dev.ready.stacks[0];
+    assert_eq!(stack["outputs"]["KeyArn"], stack["resources"]["Key"]["arn"]);
+    let [key, role] =
+        ["Key", "App1ABCC5F0"].map(|id| stack["resources"][id]["id"].as_str().unwrap());
+    for (line, expected) in [
+        ("test reset", "reset"),
+        ("identity create-session App", role),
+        ("identity show role/app.App1ABCC5F0", role),
+        ("policy explain App Decrypt app.Key", role),
+        ("log show --region us-east-1 --key-id Key", key),
+        ("fault hold --key Key", key),
+        ("fault answer ThrottlingException --key Key", key),
+        ("fault answer ThrottlingException --caller App", role),
+    ] {
+        let (succeeded, output) = run(&dev, line);
+        assert!(succeeded && output.contains(expected), "{line}: {output}");
+    }
+    for line in [
+        "fault hold --key App",
+        "identity show user/App",
+        "identity show other.App",
+    ] {
+        assert!(!run(&dev, line).0, "{line}");
+    }
+    assert!(
+        !run(&dev, "identity show App")
+            .1
+            .contains("\"created_ms\": 0")
+    );
+    assert_eq!(
+        kms(&dev, "DescribeKey", json!({ "KeyId": "Key" })).await["__type"],
+        "NotFoundException"
+    );
+}
