@@ -50,9 +50,14 @@ fn assert_conforms(value: &Value, schema: &Value, api: &Value) {
 /// Catches a documented operation that does not exist, and a response that differs from the OpenAPI file.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_documented_operation_responds_as_documented() {
-    let dev = Dev::start(&["--ephemeral", "--regions", FIRST_REGION]).await;
+    let template = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&template, "Resources: {Key: {Type: AWS::KMS::Key}}").unwrap();
+    let seed = format!("--seed-file=app={}", template.path().display());
+    let dev = Dev::start(&["--ephemeral", "--regions", FIRST_REGION, &seed]).await;
     let endpoint = &dev.ready.endpoint;
     let (_, api) = send(endpoint, "GET", "openapi.json", "").await;
+    let created = RawRequest::kms("CreateKey", "{}").send(endpoint).await;
+    assert_eq!(created.unwrap().status, 200);
     let (_, saved) = send(endpoint, "POST", "snapshots", "").await;
     let handle = saved["snapshot"].as_str().unwrap();
     // Method, path and body. The order matters, because later requests use the snapshot and the faults of earlier ones.
@@ -64,6 +69,8 @@ async fn every_documented_operation_responds_as_documented() {
         ("POST", "settle", ""),
         ("GET", "consistency", ""),
         ("GET", "calls", ""),
+        ("POST", "failover/check", ""),
+        ("POST", "resolve", r#"{"name":"Key"}"#),
         ("GET", "log", ""),
         (
             "POST",

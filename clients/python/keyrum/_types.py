@@ -24,8 +24,22 @@ class Nodes(TypedDict):
     nodes: list[Node]
 
 
-class Facts(TypedDict):
-    """The addresses of the cluster's endpoint and nodes."""
+class Stack(TypedDict):
+    """A CloudFormation stack. `resources` has the `type`, `id` and `arn` of each logical ID."""
+
+    name: str
+    region: str
+    account: str
+    resources: dict[str, dict[str, str]]
+    outputs: dict[str, str]
+
+
+class _OptionalFacts(TypedDict, total=False):
+    stacks: list[Stack]
+
+
+class Facts(_OptionalFacts):
+    """The addresses of the cluster's endpoint and nodes, and its stacks if it has loaded templates."""
 
     endpoint: str
     regions: dict[str, Nodes]

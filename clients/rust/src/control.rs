@@ -128,6 +128,21 @@ impl Cluster {
         self.send(Request::new("POST", "step"))?.json()
     }
 
+    /// Returns the ARN of a template's key, alias, role, user or managed policy, given as `Key` or `STACK.Key`. `region`
+    /// is `None`, or the Region to prefer if keys or aliases of several Regions have the logical ID.
+    pub fn arn<'a>(
+        &self,
+        logical_id: &str,
+        region: impl Into<Option<&'a str>>,
+    ) -> Result<String, Error> {
+        let body = json!({ "name": logical_id, "region": region.into() });
+        let found: Value = self
+            .send(Request::new("POST", "resolve").json(&body))?
+            .json()?;
+        let arn = found["arn"].as_str().map(str::to_owned);
+        arn.ok_or_else(|| Error(format!("the cluster returned no ARN for {logical_id}")))
+    }
+
     /// Waits until all writes have propagated to every node. Fails under a lag, an outage or a hold of all keys.
     pub fn settle(&self) -> Result<(), Error> {
         self.send(Request::new("POST", "settle"))?.check()

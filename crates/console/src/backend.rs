@@ -25,6 +25,7 @@ use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_peers::faults::{Direction, NodeOrRegion};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::RequestFeed;
+use keyrum_server::admin::identities::IdentityList;
 use keyrum_types::{PrincipalName, Region};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -113,6 +114,11 @@ impl Backend {
         match view {
             "cluster" => Ok(json!({ "regions": self.sample().await?.full_json() })),
             "faults" => self.faults().await,
+            "failover" => {
+                let request = query.get("request").map_or("{}", String::as_str);
+                let request = parse_body(request.as_bytes())?;
+                Ok(json!(self.controller.check_failover(request).await?))
+            }
             "keys" => {
                 let admin = self.best_node(&region_parameter(query)?).await?;
                 Ok(json!(admin.keys(query).await?))
@@ -133,7 +139,7 @@ impl Backend {
                 node_queries::recent_calls(proxy_page, self.admin_clients().await?, query).await
             }
             "people" => Ok(
-                json!({ "people": self.principals(optional_parameter(query, "region")?).await? }),
+                json!({ "people": self.principals(optional_parameter(query, "region")?).await?.principal_arns() }),
             ),
             "principal" => self.resolve_principal(query).await,
             "stand-ins" => Ok(self.mock_stores.clone()),
@@ -235,14 +241,15 @@ impl Backend {
 
     /// Returns the `arn` of the user or role with a name, or else the `problem` to show at the field that has the name.
     async fn resolve_principal(&self, query: &Query) -> JsonResult {
-        let arns = self
+        let known = self
             .principals(optional_parameter(query, "region")?)
             .await?;
+        let arns = known.principal_arns();
         let name = query
             .get("name")
             .map_or("", String::as_str)
             .parse::<PrincipalName>();
-        Ok(match name.and_then(|name| name.resolve(&arns)) {
+        Ok(match name.and_then(|name| known.resolve(&name)) {
             Ok(name @ (PrincipalName::User(_) | PrincipalName::Role(_))) => {
                 json!({ "arn": arns.iter().find(|arn| name.matches(arn)) })
             }
@@ -255,7 +262,7 @@ impl Backend {
 
     /// Returns the declared users and roles, which a policy can name. They come from the given Region, or else from the
     /// first Region that responds.
-    async fn principals(&self, region: Option<Region>) -> Result<Vec<String>, HttpError> {
+    async fn principals(&self, region: Option<Region>) -> Result<IdentityList, HttpError> {
         let regions = match region {
             Some(region) => vec![region],
             None => self.cluster.find().await?.order,
@@ -267,7 +274,7 @@ impl Backend {
             let Ok(declared) = admin.identities().await else {
                 continue;
             };
-            return Ok(declared.principal_arns());
+            return Ok(declared);
         }
         let message = "cannot list the identities, because no node responds";
         Err(HttpError(503, message.to_owned()))

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::controller::{Controller, LocalCluster};
+use crate::discovery::confirm;
 use crate::discovery::run_file::RunFile;
 use crate::faults::FaultRequest;
 use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
@@ -26,12 +27,13 @@ const OPENAPI: &str = include_str!("../openapi.json");
 /// The list of operations that the error message for an unknown operation shows.
 const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET consistency, GET, POST and \
                      DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, \
-                     GET calls, GET log, POST snapshots, \
+                     GET calls, GET log, POST resolve, POST failover/check, POST snapshots, \
                      POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
     cluster: LocalCluster,
+    cluster_id: Option<String>,
     /// The reason why the API is disabled, or `None` if it is enabled.
     disabled_reason: Option<&'static str>,
     /// Whether this server belongs to `keyrum endpoint`. It then controls only *standalone* nodes, which are started
@@ -81,6 +83,7 @@ impl ControlServer {
 
     fn new(cluster: LocalCluster, disabled_reason: Option<&'static str>) -> Self {
         Self {
+            cluster_id: confirm::cluster_id(&cluster.directory),
             cluster,
             disabled_reason,
             is_for_standalone_nodes: false,
@@ -167,6 +170,13 @@ impl ControlServer {
                     .await?,
                 None,
             ),
+            ("POST", "resolve") => {
+                report_response(&controller.resolve(&parse_body(body)?).await?, None)
+            }
+            ("POST", "failover/check") => {
+                let request = parse_body(if body.is_empty() { b"{}" } else { body })?;
+                report_response(&controller.check_failover(request).await?, None)
+            }
             ("POST", "snapshots") => report_response(&controller.snapshot().await?, None),
             ("POST", _)
                 if let Some(handle) =
@@ -189,6 +199,10 @@ impl ControlServer {
 }
 
 impl keyrum_endpoint::ControlApi for ControlServer {
+    fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.as_deref()
+    }
+
     fn handle(
         self: Arc<Self>,
         method: Method,

@@ -13,7 +13,7 @@ use hyper::Method;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, operation_named};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
-use keyrum_state::Feature;
+use keyrum_state::{Feature, Stacks};
 use keyrum_types::Region;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -25,8 +25,10 @@ use crate::clock::{self, ClockReport};
 use crate::discovery::RunningCluster;
 use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
+use crate::failover;
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, InjectionResult};
 use crate::history::{self, HistoryPage, HistoryQuery, IndexProgress};
+use crate::logical_ids::{Lookup, Resolved};
 use crate::propagation::{self, StepResponse};
 use crate::recovery::consistency;
 use crate::recovery::consistency::ConsistencyReport;
@@ -212,6 +214,20 @@ impl Controller {
         }
     }
 
+    /// Returns the uses of keys that break if a Region is lost.
+    pub async fn check_failover(
+        &self,
+        request: failover::Request,
+    ) -> Result<failover::Report, ControlError> {
+        match self {
+            Self::Local(local) => failover::check(&local.find().await?, request).await,
+            Self::Remote(url) => {
+                let body = Some(json!(request));
+                url.call(Method::POST, "failover/check", body).await
+            }
+        }
+    }
+
     /// Kills, restarts, pauses or resumes a node.
     pub async fn control_node(
         &self,
@@ -333,6 +349,14 @@ impl Controller {
         }
     }
 
+    /// Returns the resource that has a logical ID.
+    pub async fn resolve(&self, lookup: &Lookup) -> Result<Resolved, ControlError> {
+        match self {
+            Self::Local(local) => lookup.run(&local.find().await?).await,
+            Self::Remote(url) => url.call(Method::POST, "resolve", Some(json!(lookup))).await,
+        }
+    }
+
     /// Returns a page of the event history. Only a local controller reports progress.
     pub async fn history(
         &self,
@@ -353,7 +377,14 @@ impl Controller {
         &self,
         parameters: impl IntoIterator<Item = (String, String)>,
     ) -> Result<HistoryPage, ControlError> {
-        let query = HistoryQuery::from_pairs(parameters)?;
+        let is_logical =
+            |(name, value): &(String, String)| name == "key_id" && Stacks::is_logical_id(value);
+        let (mut logical, others): (Vec<_>, Vec<_>) = parameters.into_iter().partition(is_logical);
+        let mut query = HistoryQuery::from_pairs(others)?;
+        if let Some((_, name)) = logical.pop() {
+            let lookup = Lookup::of_key(&name, query.region.as_ref());
+            query.key_id = Some(self.resolve(&lookup).await?.require_key_id()?);
+        }
         let ignore_progress: IndexProgress<'_> = &|_, _, _| ();
         self.history(&query, ignore_progress).await
     }

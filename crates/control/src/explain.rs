@@ -3,20 +3,44 @@
 
 use keyrum_runtime::World;
 use keyrum_server::explain::{Explanation, Question};
+use keyrum_state::Stacks;
 use keyrum_types::Region;
 use serde_json::Value;
 
 use crate::admin_client::AdminError;
 use crate::discovery::RunningCluster;
+use crate::logical_ids::{self, Lookup};
 use crate::{ControlError, history, status};
 
 /// Returns whether a request to `region` would be allowed, and why.
 pub async fn explain(
     cluster: &RunningCluster,
     region: &Region,
-    question: Question,
+    mut question: Question,
 ) -> Result<Explanation, ControlError> {
-    let mut explanation = query(cluster, region, &question).await?;
+    if let Some(key) = question
+        .key
+        .as_mut()
+        .filter(|key| Stacks::is_logical_id(key))
+    {
+        let stacks = cluster.stacks().await;
+        if !stacks.is_empty() {
+            *key = Lookup::of_key(key, Some(region))
+                .find_in(&stacks)
+                .map_err(ControlError::Invalid)?
+                .arn;
+        }
+    }
+    let mut result = query(cluster, region, &question).await;
+    if matches!(result, Err(ControlError::Invalid(_)))
+        && let Some(known) = cluster.identities().await
+        && let Some(full_name) =
+            logical_ids::principal(&known, &question.principal).map_err(ControlError::Invalid)?
+    {
+        question.principal = full_name;
+        result = query(cluster, region, &question).await;
+    }
+    let mut explanation = result?;
     if let (Some(new_primary), Some(Value::Object(request))) =
         (&explanation.pending_region, &explanation.request)
     {

@@ -22,6 +22,7 @@ pub mod grammar;
 mod inject;
 mod injector;
 mod key_stores;
+mod names;
 pub(crate) mod outage_default;
 mod plan;
 mod report;

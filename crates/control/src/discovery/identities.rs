@@ -6,6 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keyrum_runtime::World;
 use keyrum_server::admin::identities::IdentityList;
+use keyrum_state::Stacks;
 use tokio::time::timeout;
 
 use super::RunningCluster;
@@ -14,6 +15,14 @@ use super::RunningCluster;
 const REGION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RunningCluster {
+    /// Returns the resources that templates have created. There are none if no Region responds.
+    pub async fn stacks(&self) -> Stacks {
+        self.identities()
+            .await
+            .map(|list| list.stacks)
+            .unwrap_or_default()
+    }
+
     /// Returns the identities of the first Region that responds, starting with the home Region.
     pub async fn identities(&self) -> Option<IdentityList> {
         let world = World::real();

@@ -18,6 +18,7 @@ use keyrum_types::Region;
 
 use crate::discovery::leader::OrLeader;
 use crate::faults::{FaultRequest, FaultSpec, OutageMode};
+use crate::logical_ids::KeyName;
 use answer::ApiFaultArgs;
 use disk_alias::{DiskFaultAlias, disk_fault};
 use key_stores::{MockStoreFault, StoreFaultAlias};
@@ -275,9 +276,9 @@ struct Lag {
 
 #[derive(Debug, Args)]
 struct Hold {
-    /// Key ID or key ARN of the only key to hold, with its replicas [default: all keys and custom key stores]
-    #[arg(long, value_name = "KEY_ID", value_parser = |text: &str| HeldKey::try_from(text.to_owned()))]
-    key: Option<HeldKey>,
+    /// ID, ARN or logical ID of the only key to hold, with its replicas [default: all keys and custom key stores]
+    #[arg(long, value_name = "KEY_ID")]
+    key: Option<KeyName<HeldKey>>,
     /// Make a key without replicas keep its old material after RotateKeyOnDemand, until the hold ends
     #[arg(long)]
     pending_rotations: bool,

@@ -59,6 +59,7 @@ pub async fn inject(
     mut request: FaultRequest,
 ) -> Result<InjectionResult, ControlError> {
     request.validate()?;
+    request.spec.resolve_names_in(&injector.cluster).await?;
     if let FaultSpec::Outage {
         kms_only: kms_only @ None,
         ..
@@ -90,7 +91,7 @@ async fn execute(
         for_ms: request.for_ms,
     };
     let mut nodes: Vec<NodeName> = injector.nodes.keys().cloned().collect();
-    match request.into_action() {
+    match request.into_action()? {
         FaultAction::Links {
             targets,
             direction,

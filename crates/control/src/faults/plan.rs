@@ -45,7 +45,7 @@ pub fn node_faults(spec: FaultSpec, nodes: &[NodeName]) -> Result<FaultParts, Fa
             .collect::<Result<Vec<NodeOrRegion>, _>>()
     };
     let request = FaultRequest { spec, for_ms: None };
-    match request.into_action() {
+    match request.into_action()? {
         FaultAction::Links {
             targets,
             direction,

@@ -17,6 +17,7 @@ use serde_json::{Map, Value, json};
 use super::error::FaultError;
 use super::key_stores::MockStore;
 use crate::discovery::leader::OrLeader;
+use crate::logical_ids::KeyName;
 use crate::supervisor::protocol::{Corruption, Request};
 
 /// The longest duration of a fault, in milliseconds: 100 years.
@@ -112,7 +113,7 @@ pub enum FaultSpec {
     /// ending.
     Hold {
         #[serde(skip_serializing_if = "Option::is_none")]
-        key: Option<HeldKey>,
+        key: Option<KeyName<HeldKey>>,
         /// Whether a key without replicas keeps its material while its on-demand rotation is held.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pending_rotations: bool,
@@ -310,9 +311,9 @@ pub(super) enum FaultAction {
 
 impl FaultRequest {
     /// Converts the request to the action that injects it.
-    pub(super) fn into_action(self) -> FaultAction {
+    pub(super) fn into_action(self) -> Result<FaultAction, FaultError> {
         let for_ms = self.for_ms;
-        match self.spec {
+        Ok(match self.spec {
             FaultSpec::Cut {
                 targets,
                 shape: Some(shape),
@@ -419,7 +420,10 @@ impl FaultRequest {
             } => FaultAction::Regions(
                 None,
                 Fault::Hold {
-                    key,
+                    key: key
+                        .map(KeyName::into_real)
+                        .transpose()
+                        .map_err(FaultError::Invalid)?,
                     pending_rotations,
                 },
                 None,
@@ -445,7 +449,7 @@ impl FaultRequest {
             FaultSpec::Flip { node, file } => FaultAction::File(node, Corruption::Flip, file),
             FaultSpec::Tear { node, file } => FaultAction::File(node, Corruption::Tear, file),
             FaultSpec::Store { fault, only } => FaultAction::Stores(fault, only),
-        }
+        })
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
             }
             (key, region.as_ref())
         }
-        FaultSpec::Hold { key, .. } => (key.clone()?.into(), None),
+        FaultSpec::Hold { key, .. } => (key.clone()?.into_real().ok()?.into(), None),
         FaultSpec::Store {
             fault: KeyStoreFault::StoreForgets { key } | KeyStoreFault::StoreRotates { key },
             ..

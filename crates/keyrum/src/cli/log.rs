@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 
 use clap::{Args, Subcommand};
 use keyrum_control::history::{TimeBound, parse_alias, parse_key, parse_operation};
+use keyrum_control::logical_ids::KeyName;
 use keyrum_types::{AliasName, KeyId, PrincipalName, Region};
 
 use super::ClusterSelector;
@@ -46,9 +47,9 @@ pub(crate) struct LogShow {
     /// Region whose events to show
     #[arg(long, value_name = "NAME", required_unless_present = "all_regions", help_heading = FILTERS)]
     pub(crate) region: Option<Region>,
-    /// Show only the events of this key, given as a key ID or ARN
-    #[arg(long, value_name = "ID", value_parser = parse_key, help_heading = FILTERS)]
-    pub(crate) key_id: Option<KeyId>,
+    /// Show only the events of this key, given as a key ID, ARN or logical ID
+    #[arg(long, value_name = "ID", value_parser = |text: &str| KeyName::parse(text, parse_key), help_heading = FILTERS)]
+    pub(crate) key_id: Option<KeyName<KeyId>>,
     /// Show only the events that create, move or delete this alias
     #[arg(long, value_name = "NAME", value_parser = parse_alias, help_heading = FILTERS)]
     pub(crate) alias: Option<AliasName>,

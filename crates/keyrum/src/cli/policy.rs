@@ -25,12 +25,12 @@ pub(crate) enum Policy {
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Caller to check: app, role/app, user/ada, 111122223333:role/app, an ARN, an account ID, or a service such as
-    /// sns.amazonaws.com
+    /// Caller to check: app, role/app, user/ada, 111122223333:role/app, an ARN, a logical ID, an account ID, or a
+    /// service such as sns.amazonaws.com
     pub(crate) principal: String,
     /// KMS operation to check, such as Encrypt
     pub(crate) operation: String,
-    /// Key to check, given by ID, ARN or alias
+    /// Key to check, given by ID, ARN, alias or logical ID
     pub(crate) key: Option<String>,
     /// Region to check in [default: the Region of the key ARN, or $AWS_REGION, or the cluster's only Region]
     #[arg(long, value_name = "NAME")]

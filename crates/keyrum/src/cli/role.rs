@@ -10,7 +10,7 @@ use super::ClusterSelector;
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
     /// Give AWS clients a session of this role, as the service that it trusts would: app, role/app,
-    /// 111122223333:role/app or an ARN
+    /// 111122223333:role/app, an ARN or a logical ID
     #[arg(long, value_name = "ROLE")]
     role: Option<String>,
     /// Function, task or instance that runs as the role, for a trust policy that tests aws:SourceArn
@@ -30,7 +30,7 @@ impl RoleArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateSession {
-    /// Role, such as app, role/app, 111122223333:role/app or an ARN
+    /// Role, such as app, role/app, 111122223333:role/app, an ARN or a logical ID
     pub(crate) role: String,
     /// Function, task or instance that runs as the role, for a trust policy that tests aws:SourceArn
     #[arg(long, value_name = "ARN")]

@@ -83,7 +83,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
 
 async fn create_session(args: CreateSession) -> Result<ExitCode, Failure> {
     let (controller, _) = selection::inspect(&args.cluster).await?;
-    let endpoint = selection::endpoint_of(&controller).ok_or(
+    let endpoint = selection::endpoint_of(&controller).await?.ok_or(
         "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the address of \
          `keyrum endpoint` with --endpoint",
     )?;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use keyrum_control::controller::Controller;
 use keyrum_control::history::{self, HistoryPage, HistoryQuery, LIMIT_MAX, RegionEntry};
+use keyrum_control::logical_ids::{KeyName, Lookup};
 use keyrum_node::output::{self, IgnoreBrokenPipe};
 use keyrum_runtime::lock;
 use keyrum_types::{Region, escape_for_terminal};
@@ -31,7 +32,18 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints the entries that the arguments select.
 pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
-    if let (Some(region), Some(key), Some(at)) = (&args.region, args.key_id, args.at) {
+    let key_id = match args.key_id {
+        None => None,
+        Some(KeyName::Real(id)) => Some(id),
+        Some(KeyName::Logical(name)) => {
+            let (controller, lookup) = (
+                selection::controller(&args.cluster).await?,
+                Lookup::of_key(&name, args.region.as_ref()),
+            );
+            Some(controller.resolve(&lookup).await?.require_key_id()?)
+        }
+    };
+    if let (Some(region), Some(key), Some(at)) = (&args.region, key_id, args.at) {
         let key_state = history::key_at_index(
             &selection::running_cluster(&args.cluster).await?,
             region,
@@ -44,7 +56,7 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
     }
     let query = HistoryQuery {
         region: args.region,
-        key_id: args.key_id,
+        key_id,
         alias: args.alias,
         principal: args.principal,
         operation: args.operation,

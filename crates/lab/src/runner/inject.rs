@@ -321,8 +321,11 @@ impl ScenarioInjector {
     async fn begin(&mut self, plan_index: usize, fault: &FaultPlan) -> Result<(), Failure> {
         let injector = processes::injector(&self.data_dir)?;
         let nodes = Vec::from_iter(injector.nodes.keys().cloned());
-        let fault =
+        let mut fault =
             fault.resolve_nodes(&nodes, |region| self.observations.leader(region.as_str()))?;
+        if let Some(spec) = fault.spec_mut() {
+            spec.resolve_names_in(&injector.cluster).await?;
+        }
         let effects = fault.effects(&nodes, self.seed)?;
         let ended_by_kill = self.faults_ended_by(&effects, &injector).await;
         let mut window = fault.window(self.recorder.now_us());

@@ -15,6 +15,7 @@ use keyrum_control::host::proxy::routes;
 use keyrum_control::supervisor::protocol::{Reply, Request};
 use keyrum_endpoint::ProxyTarget;
 use keyrum_node::data::DataDir;
+use keyrum_server::admin::identities::IdentityList;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
@@ -54,13 +55,13 @@ pub(super) fn injector(data_dir: &Path) -> Result<FaultInjector, Failure> {
     Ok(FaultInjector::new(RunningCluster::supervised(data_dir)?)?)
 }
 
-/// Returns the ARNs of the users and roles of an experiment's cluster.
-pub(super) async fn principal_arns(data_dir: &Path) -> Result<Vec<String>, Failure> {
+/// Returns the identities of an experiment's cluster.
+pub(super) async fn identities(data_dir: &Path) -> Result<IdentityList, Failure> {
     let cluster = RunningCluster::supervised(data_dir)?;
     let started = Instant::now();
     while started.elapsed() < START_TIMEOUT {
         if let Some(identities) = cluster.identities().await {
-            return Ok(identities.principal_arns());
+            return Ok(identities);
         }
         sleep(super::POLL_INTERVAL).await;
     }

@@ -154,10 +154,16 @@ impl Scenario {
         }
         // Any two different nodes will do.
         let mut id = 0;
-        let example = fault.with_node_ids(|_, node| {
+        let mut example = fault.with_node_ids(|_, node| {
             id += 1;
             node.check_role(self.topology.nodes()).map(|()| id)
         })?;
+        // A logical ID can be checked only once the templates are installed.
+        if let Some(spec) = example.spec_mut()
+            && !self.topology.deployment().seed_files.is_empty()
+        {
+            spec.take_logical_key();
+        }
         example.effects(&nodes, 0).map(drop)
     }
 

@@ -18,10 +18,12 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use keyrum_consensus::ReadMode;
+use keyrum_server::admin::identities::IdentityList;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::callers::Principals;
 use super::values::Variables;
 use super::{Action, CHECK, ControlReply, ControlRequest, ControlRequests, Script, Statement};
 use crate::experiment::{CheckResult, CheckVerdict, Experiment, Outcome, ScriptStep, Violation};
@@ -61,8 +63,8 @@ pub struct ScriptRun {
     default_reads: ReadMode,
     has_random_faults: bool,
     wait_limit: Duration,
-    /// The ARNs of the users and roles that the cluster has started with.
-    principals: RefCell<Vec<String>>,
+    /// The users and roles that the cluster has started with.
+    principals: RefCell<Principals>,
     steps: RefCell<Vec<ScriptStep>>,
     /// The outcomes of the calls that were saved under each name, for `count`.
     outcomes: RefCell<BTreeMap<String, Vec<Outcome>>>,
@@ -124,9 +126,12 @@ impl ScriptRun {
         Some((Rc::new(run), receiver))
     }
 
-    /// Sets the ARNs of the cluster's users and roles, checks the script's callers against them, and returns warnings.
-    pub fn set_principals(&self, arns: Vec<String>) -> Result<Vec<String>, String> {
-        self.principals.replace(arns);
+    /// Sets the cluster's users and roles, checks the script's callers against them, and returns warnings.
+    pub fn set_principals(&self, identities: &IdentityList) -> Result<Vec<String>, String> {
+        self.principals.replace(Principals {
+            arns: identities.principal_arns(),
+            stacks: identities.stacks.clone(),
+        });
         super::callers::check(&self.script.statements, &self.principals.borrow())
     }
 

@@ -311,10 +311,14 @@ pub enum IdentityAction {
 async fn require_name(service: &Service, text: &str) -> Result<IdentityName, AdminError> {
     let name = match parse_name(text, &[]) {
         // Only a name without an account needs the current identities.
-        Err(PrincipalError::Unknown(..)) => parse_name(
-            text,
-            &service.log().latest_identities().await?.principal_arns(),
-        ),
+        Err(PrincipalError::Unknown(..)) => {
+            let state = service.log().latest_identities().await?;
+            let arns = state.principal_arns();
+            let expanded = text
+                .parse()
+                .and_then(|name| state.stacks().expand(name, &arns));
+            expanded.and_then(|name| parse_name(&name.to_string(), &arns))
+        }
         name => name,
     };
     name.map_err(|error| AdminError(400, error.to_string()))

@@ -25,7 +25,7 @@ pub(super) struct ApiFaultArgs {
     /// Affect only the next N matching requests
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N", help_heading = FILTERS)]
     pub(super) times: Option<u64>,
-    /// Affect only requests for this key, given by ID, ARN or alias
+    /// Affect only requests for this key, given by ID, ARN, alias or logical ID
     #[arg(long, help_heading = FILTERS)]
     pub(super) key: Option<String>,
     /// Affect only requests from this caller: app, role/app, 111122223333:role/app, an ARN, an account ID, a service or

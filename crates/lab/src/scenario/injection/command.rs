@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use keyrum_control::discovery::leader::OrLeader;
 use keyrum_control::faults::{FaultRequest, FaultSpec, MockStore};
+use keyrum_control::logical_ids::KeyName;
 use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_endpoint::api_faults::ApiFault;
 use keyrum_peers::NodeName;
@@ -39,6 +40,11 @@ impl FaultPlan {
         self.lasts = self.lasts.or(for_ms.map(Duration::from_millis));
         (self.kind, self.spec) = (kind, Some(spec));
         Ok(())
+    }
+
+    /// Returns the request of a fault of `keyrum fault`, in which a backend resolves the logical IDs.
+    pub fn spec_mut(&mut self) -> Option<&mut FaultSpec> {
+        self.spec.as_mut()
     }
 
     /// Returns the Regions and nodes that a fault of `keyrum fault` names.
@@ -134,7 +140,7 @@ impl FaultPlan {
             } => Effect::Service(
                 nodes.to_vec(),
                 Fault::Hold {
-                    key,
+                    key: key.map(KeyName::into_real).transpose()?,
                     pending_rotations,
                 },
             ),

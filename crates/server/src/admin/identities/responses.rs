@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::NewAccessKey;
-use keyrum_state::{AccessKey, IamSettings, State, StoredPolicy};
+use keyrum_state::{AccessKey, IamSettings, Stacks, State, StoredPolicy};
 use keyrum_types::{PrincipalError, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,9 @@ pub struct IdentityList {
     pub revision: u64,
     /// The declared accounts, and the other accounts in which IAM has created users, roles or policies.
     pub accounts: Vec<ListedAccount>,
+    /// The resources that templates have created, with their logical IDs.
+    #[serde(default, skip_serializing_if = "Stacks::is_empty")]
+    pub stacks: Stacks,
 }
 
 /// An account.
@@ -106,13 +109,19 @@ impl IdentityList {
         principals.map(|principal| principal.arn.clone()).collect()
     }
 
+    /// Returns the full name of the principal with a name or a logical ID.
+    pub fn resolve(&self, name: &PrincipalName) -> Result<PrincipalName, PrincipalError> {
+        let arns = self.principal_arns();
+        self.stacks.expand(name.clone(), &arns)?.resolve(&arns)
+    }
+
     /// Returns the full name of a caller, which can also be an AWS service.
     pub fn resolve_caller(&self, name: &PrincipalName) -> Result<PrincipalName, PrincipalError> {
         match name {
             PrincipalName::Bare(service) if keyrum_authz::is_service_name(service) => {
                 Ok(name.clone())
             }
-            _ => name.resolve(&self.principal_arns()),
+            _ => self.resolve(name),
         }
     }
 
@@ -187,6 +196,7 @@ impl IdentityList {
                 .identity_replication()
                 .map_or(0, |replication| replication.revision),
             accounts: accounts.collect(),
+            stacks: state.stacks().clone(),
         }
     }
 }

@@ -79,6 +79,8 @@ fn find_role<'s>(state: &'s State, caller: &Caller, text: &str) -> Result<&'s Ro
     };
     let mut arns = state.principal_arns();
     arns.retain(|arn| arn.contains(":role/"));
+    let expanded = state.stacks().expand_role(&wanted, &arns);
+    let wanted = expanded.map_err(|error| StsError::Validation(error.to_string()))?;
     let found = wanted
         .resolve_role(caller.account, &arns)
         .map_err(|error| match error {
