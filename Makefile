@@ -69,7 +69,7 @@ long-parity:
 # Long fault injection, operator procedures, shuffled test controls, and every release's data 400 days later.
 long-faults:
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored \
-	  cluster:: power::nodes:: power::full_disk:: power::first_start:: regions:: lab::families::
+	  cluster:: power::nodes:: power::full_disk:: power::first_start:: regions:: lab::families:: drop_in::failover::
 long-procedures:
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 long-clients:
@@ -77,11 +77,11 @@ long-clients:
 long-releases:
 	$(BUILT) PYTHONPATH=$(TARGET)/boto3 tests/released/check.sh all
 
-# Fixed seeds, and then SEEDS new ones.
+# Fixed seeds of the mixed run, and then five times SEEDS new swarm seeds.
 long-simulations:
 	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
-	$(TARGET)/debug/keyrum lab sim --seed 1 --seeds 40
-	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS)
+	$(TARGET)/debug/keyrum lab sim --seed 1 --seeds 40 --minutes 1
+	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $$((5 * $(SEEDS)))
 
 # Builds the optimized packages and images, runs the safety mechanisms' scenarios with that binary, and tests
 # `cargo install` from a git URL, which rebuilds everything.
@@ -119,10 +119,9 @@ fix: tools
 	$(CARGO) fmt --all
 
 # Runs the benchmarks, and regenerates benches/RESULTS.md and the figures in README.md. See benches/README.md.
-# Counting allocations needs the symbols. Built separately, the two packages would compile most libraries twice.
-bench: export CARGO_PROFILE_DIST_STRIP = none
+# keyrum-benches builds the measured binary with packages/binary.sh.
 bench: tools
-	$(CARGO) build --profile dist --package keyrum --package keyrum-benches
+	$(CARGO) build --profile dist --package keyrum-benches
 	$(TARGET)/dist/keyrum-benches $(BENCH_ARGS)
 
 # Runs SEEDS simulations, starting at seed SEED, and writes an HTML report of the first one. A given

@@ -25,7 +25,8 @@ Parts (all of them, unless some are named):
   history     queries of the event history, and the cost of its index
   changes     how fast a change of a multi-Region key reaches three Regions
   rotations   rotation of 10,000 multi-Region keys, and its effect on Encrypt
-  sim         calls per CPU second of `lab sim`, against a released binary
+  check       `keyrum failover check` of 1,000 and 10,000 keys
+  sim         CPU seconds until `lab sim` finds each failure, and its speed against a released binary
 
 Options:
 
@@ -53,6 +54,7 @@ pub(crate) enum Part {
     Keys,
     Propagation,
     Rotations,
+    FailoverCheck,
     Dev,
     Fixture,
     Backup,
@@ -64,7 +66,7 @@ pub(crate) enum Part {
 
 impl Part {
     /// All parts in the order of a full run, which is also the order of the headline rows.
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Create,
         Self::Encrypt,
         Self::Instructions,
@@ -79,6 +81,7 @@ impl Part {
         Self::History,
         Self::Propagation,
         Self::Rotations,
+        Self::FailoverCheck,
         Self::Sim,
     ];
 }
@@ -94,6 +97,7 @@ impl fmt::Display for Part {
             Self::Keys => "keys",
             Self::Propagation => "changes",
             Self::Rotations => "rotations",
+            Self::FailoverCheck => "check",
             Self::Dev => "dev",
             Self::Fixture => "fixture",
             Self::Backup => "backup",

@@ -180,3 +180,19 @@ fn a_simulation_outlives_the_reader_of_its_trace() {
     assert!(output.status.success(), "{stderr}");
     assert!(stderr.starts_with("seed 2: passed"), "{stderr}");
 }
+
+/// Catches a search that needs a seed, continues after its find, or prints a command that does not reproduce the find.
+#[test]
+fn a_search_stops_at_a_failure_that_replays() {
+    let search = sim("--without step-down-first").output().unwrap();
+    let text = lossy_text(&search.stdout);
+    assert_eq!(search.status.code(), Some(1), "{search:?}");
+    assert!(!text.contains("1000 seeds"), "{text}");
+    let (_, replay) = text.split_once("replay: keyrum lab sim ").unwrap();
+    let replayed = sim(replay.lines().next().unwrap()).output().unwrap();
+    assert_eq!(replayed.status.code(), Some(1), "{replayed:?}");
+    assert!(
+        lossy_text(&replayed.stdout).contains("  randomized: "),
+        "{replayed:?}"
+    );
+}

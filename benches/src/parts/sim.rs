@@ -4,7 +4,7 @@
 //! Simulated time would not be comparable, because it depends on the workload.
 //!
 //! **Estimate.** In Keyrum 1.1.0, about half of a run goes to stepping idle machines and polling them. Without that, a
-//! default run should be about twice as fast.
+//! mixed run should be about twice as fast.
 
 use std::path::Path;
 use std::process::Command;
@@ -32,6 +32,7 @@ impl Total {
         let cpu_before = cpu_time_of_children()?;
         let output = Command::new(keyrum)
             .args(["lab", "sim", "--json", "--seed", &seed.to_string()])
+            .args(["--minutes", "1"])
             .output();
         let output =
             output.map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
@@ -52,7 +53,8 @@ impl Total {
 }
 
 pub(crate) fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
-    let label = "`lab sim`, default run: calls per CPU second";
+    super::sim_search::run(&settings.keyrum, report)?;
+    let label = "`lab sim`, mixed run: calls per CPU second";
     let Some(released) = &settings.released else {
         report.skipped(label, "needs --released FILE");
         return Ok(());

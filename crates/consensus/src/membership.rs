@@ -9,22 +9,23 @@
 
 pub(crate) mod voters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_peers::RpcKind;
 use keyrum_types::NodeId;
+use keyrum_types::planted::{self, Bug};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, RaftState};
+use openraft::{ChangeMembers, EntryPayload, RaftState};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::leader_change::until_new_leader;
 use crate::group::{Group, Inner};
-use crate::raft::types::{Peer, TypeConfig};
+use crate::raft::types::{Membership, Peer, TypeConfig};
 
 /// How long a change may take, including the time for a new node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -166,6 +167,11 @@ impl Group {
         if !self.inner.voters().contains(&self.node()) {
             return MembershipResponse::Retry;
         }
+        if planted::is(Bug::JointAbandoned)
+            && let Some(response) = self.inner.plant_joint_configuration(&change).await
+        {
+            return response;
+        }
         let outcome = match change {
             MembershipChange::AddLearner { node, addr } => {
                 if self.inner.voters().contains(&node) {
@@ -224,7 +230,8 @@ pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiv
     let finish = async {
         let mut metrics = inner.raft.server_metrics();
         while inner.wait_for_followers().await {
-            if inner.voter_sets().unfinished_change().is_some() {
+            if inner.voter_sets().unfinished_change().is_some() && !planted::is(Bug::JointAbandoned)
+            {
                 // openraft applies a change to the last voter set, so an empty change leaves only that set.
                 let change = ChangeMembers::AddVoterIds(BTreeSet::new());
                 if let Err(error) = inner
@@ -248,6 +255,31 @@ pub(crate) async fn finish_changes(inner: Arc<Inner>, mut closing: watch::Receiv
 }
 
 impl Inner {
+    /// Commits a joint configuration before a promotion, for [`Bug::JointAbandoned`]. Returns a response if the change
+    /// ends here.
+    async fn plant_joint_configuration(
+        &self,
+        change: &MembershipChange,
+    ) -> Option<MembershipResponse> {
+        let MembershipChange::Promote { node } = *change else {
+            return None;
+        };
+        match self.wait_for_catch_up(node).await {
+            MembershipResponse::Done if !self.voters().contains(&node) => {}
+            response => return Some(response),
+        }
+        let current = self.metrics.borrow_watched().membership_config.clone();
+        let nodes = current
+            .membership()
+            .nodes()
+            .map(|(id, peer)| (*id, peer.clone()));
+        let before = self.voters();
+        let after = &before | &BTreeSet::from([node]);
+        let joint = Membership::new(vec![before, after], BTreeMap::from_iter(nodes)).ok()?;
+        let appended = self.raft.append_membership(joint, EntryPayload::Blank, []);
+        appended.await.is_err().then_some(MembershipResponse::Retry)
+    }
+
     /// Waits until a learner has every entry that is now in the leader's log. Returns `Retry` if this node is not the
     /// leader.
     async fn wait_for_catch_up(&self, node: NodeId) -> MembershipResponse {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use keyrum_runtime::lock;
+use keyrum_types::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -216,7 +217,8 @@ impl Group {
 
 /// Returns the reason if a write has waited too long.
 fn hung_disk_reason(inner: &Inner) -> Option<NotReady> {
-    (inner.pending_writes.oldest_age() >= UNSYNCED_AGE_MAX).then(|| {
+    let is_hung = inner.pending_writes.oldest_age() >= UNSYNCED_AGE_MAX;
+    (is_hung && !planted::is(Bug::HungDiskIgnored)).then(|| {
         Cause::Disk.because(format!(
             "a write to its Raft log has waited more than {} s for the disk, so the node does not count toward a \
              quorum; check the disk, and do not stop the Region's other nodes",

@@ -28,7 +28,7 @@ pub enum PlantedBug {
 }
 
 /// Every planted bug, with its name.
-const NAMES: [(&str, PlantedBug); 21] = [
+const NAMES: [(&str, PlantedBug); 25] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
     ("digest-skipped", in_code(Bug::DigestSkipped)),
@@ -49,6 +49,10 @@ const NAMES: [(&str, PlantedBug); 21] = [
     ("reunion-only-resends", in_code(Bug::ReconcileOnlyResends)),
     ("late-votes-dropped", in_code(Bug::LateVotesDropped)),
     ("snapshots-stop", in_code(Bug::SnapshotsStop)),
+    ("joint-abandoned", in_code(Bug::JointAbandoned)),
+    ("hung-disk-ignored", in_code(Bug::HungDiskIgnored)),
+    ("fixed-delivery-timeout", in_code(Bug::FixedDeliveryTimeout)),
+    ("identities-reordered", in_code(Bug::IdentitiesReordered)),
     ("damaged-snapshots", in_code(Bug::DamagedSnapshots)),
 ];
 
@@ -81,7 +85,11 @@ impl PlantedBug {
         match self {
             Self::ClaimedDelivery
             | Self::InCode(
-                Bug::HashMapInState | Bug::OldMessagesDropped | Bug::ReconcileOnlyResends,
+                Bug::HashMapInState
+                | Bug::OldMessagesDropped
+                | Bug::ReconcileOnlyResends
+                | Bug::FixedDeliveryTimeout
+                | Bug::IdentitiesReordered,
             ) => 3,
             _ => 1,
         }

@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyrum_lab::formatting::millis;
+use keyrum_lab::scenario::NodeLimits;
 use keyrum_runtime::lock;
-use keyrum_types::{Mechanism, Switchboard, Switches};
+use keyrum_types::{Batch, Mechanism, Switchboard, Switches};
 
 use crate::clock_and_entropy::SimTime;
 use crate::cluster::NodeLocation;
@@ -55,12 +56,12 @@ impl SwitchedOff {
     }
 
     /// Returns the switches for one start of a node. They leak a few bytes, in a process that does only one run.
-    pub(crate) fn switches(self: &Arc<Self>, node: NodeLocation) -> Switches {
-        if self.is_empty() {
+    pub(crate) fn switches(self: &Arc<Self>, node: NodeLocation, limits: NodeLimits) -> Switches {
+        if self.is_empty() && limits == NodeLimits::default() {
             return Switches::NONE;
         }
         let run = self.clone();
-        Switches::simulated(Box::leak(Box::new(NodeSwitchboard { run, node })))
+        Switches::simulated(Box::leak(Box::new(NodeSwitchboard { run, node, limits })))
     }
 
     /// Returns each mechanism that is off, with the number of its skips on all nodes.
@@ -76,6 +77,7 @@ impl SwitchedOff {
 struct NodeSwitchboard {
     run: Arc<SwitchedOff>,
     node: NodeLocation,
+    limits: NodeLimits,
 }
 
 impl Switchboard for NodeSwitchboard {
@@ -83,6 +85,13 @@ impl Switchboard for NodeSwitchboard {
         let run = &self.run;
         run.mechanisms.contains(&mechanism)
             && (is_in_state_machine(mechanism) || run.time.ms() >= run.script_begins_ms)
+    }
+
+    fn batch_max(&self, batch: Batch) -> Option<usize> {
+        match batch {
+            Batch::Append => self.limits.append_entries.map(usize::from),
+            Batch::Delivery => self.limits.delivery_messages.map(usize::from),
+        }
     }
 
     fn record_skip(&self, mechanism: Mechanism) {

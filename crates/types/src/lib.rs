@@ -46,7 +46,7 @@ pub use key_store::{
     ConnectionError, ConnectionState, InvalidKeyStoreId, KeyStoreId, KeyStoreType,
     XksProxyConnectivity,
 };
-pub use mechanism::{Mechanism, Switchboard, Switches};
+pub use mechanism::{Batch, Mechanism, Switchboard, Switches};
 pub use operation::{AuditFields, Descriptor, Operation, Rate};
 pub use principal_name::{IamName, PrincipalError, PrincipalName};
 pub use region::{InvalidRegion, Region};

@@ -111,6 +111,15 @@ impl From<Mechanism> for &str {
     }
 }
 
+/// A batch that a simulation can make smaller, so that a short run has backlogs of several batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Batch {
+    /// The log entries in one AppendEntries RPC.
+    Append,
+    /// The messages in one delivery to another Region.
+    Delivery,
+}
+
 /// The simulator's side of one node's [`Switches`].
 pub trait Switchboard: fmt::Debug + Sync {
     /// Returns whether the mechanism is switched off.
@@ -118,6 +127,9 @@ pub trait Switchboard: fmt::Debug + Sync {
 
     /// Records that the node has just done what the mechanism would have prevented.
     fn record_skip(&self, mechanism: Mechanism);
+
+    /// Returns the limit on a batch's size, if the simulation sets one.
+    fn batch_max(&self, batch: Batch) -> Option<usize>;
 }
 
 /// Tells a node which mechanisms are switched off.
@@ -131,6 +143,12 @@ impl Switches {
     /// Returns the switches of a simulated node.
     pub fn simulated(switchboard: &'static dyn Switchboard) -> Self {
         Self(Some(switchboard))
+    }
+
+    /// Returns the limit on a batch's size: `usual`, unless a simulation has lowered it.
+    pub fn batch_max(self, batch: Batch, usual: usize) -> usize {
+        let lowered = self.0.and_then(|board| board.batch_max(batch));
+        lowered.map_or(usual, |lowered| lowered.min(usual))
     }
 
     /// Returns whether the mechanism is switched off. Prefer [`Self::skips`] where the answer decides an action.

@@ -53,6 +53,14 @@ pub enum Bug {
     LateVotesDropped,
     /// A node requests no further snapshot once it has one.
     SnapshotsStop,
+    /// A membership change begins with a joint configuration, which the next leader mistakes for the finished change.
+    JointAbandoned,
+    /// A node stays ready, and keeps leading, although its disk finishes no sync.
+    HungDiskIgnored,
+    /// A delivery to another Region has the same timeout on every link.
+    FixedDeliveryTimeout,
+    /// A backlog of identities takes effect one delivery at a time.
+    IdentitiesReordered,
 }
 
 impl Bug {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -37,7 +38,7 @@ async fn transfer_when_hung(inner: &Inner) {
         let is_hung = || inner.pending_writes.stalled_for() >= STALL_MAX - INTERVAL;
         let (was_hung, last_log) = (is_hung(), inner.store.log_range().last);
         inner.world.sleep_aligned(INTERVAL).await;
-        if !(was_hung && is_hung()) {
+        if !(was_hung && is_hung()) || planted::is(Bug::HungDiskIgnored) {
             continue;
         }
         if others_have_quorum(inner, last_log) {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use keyrum_peers::Links;
 use keyrum_runtime::{BoxFuture, Listener, World, spawn};
 use keyrum_store::Store;
-use keyrum_types::{Mechanism, NodeId};
+use keyrum_types::{Batch, Mechanism, NodeId, Switches};
 use openraft::{RaftState, SnapshotPolicy};
 use tokio::sync::watch;
 
@@ -308,7 +308,8 @@ impl Inner {
         } else {
             VOTE_HOLD_MAX
         };
-        let raft_config = raft_config(&config, enable_elections).map_err(StartError::Raft)?;
+        let raft_config =
+            raft_config(&config, world.switches(), enable_elections).map_err(StartError::Raft)?;
         let mut seed = [0; 8];
         world.entropy.fill(&mut seed);
         let factory = RaftClientFactory {
@@ -411,8 +412,13 @@ impl Inner {
 }
 
 /// Returns openraft's configuration. `enable_elections` is whether the node may start an election right away.
-fn raft_config(config: &GroupConfig, enable_elections: bool) -> Result<openraft::Config, String> {
+fn raft_config(
+    config: &GroupConfig,
+    switches: Switches,
+    enable_elections: bool,
+) -> Result<openraft::Config, String> {
     let timeout_ms = config.timing.election_timeout().as_millis() as u64;
+    let default = openraft::Config::default();
     openraft::Config {
         cluster_name: config.region.to_string(),
         // `heartbeat` sends the heartbeats, and `raft_client` sets their timeout. This only sets when openraft logs
@@ -430,7 +436,9 @@ fn raft_config(config: &GroupConfig, enable_elections: bool) -> Result<openraft:
         snapshot_policy: SnapshotPolicy::Never,
         // That module also purges the log, because openraft cannot limit the log's size in bytes.
         max_in_snapshot_log_to_keep: u64::MAX,
-        ..openraft::Config::default()
+        max_payload_entries: switches.batch_max(Batch::Append, default.max_payload_entries as usize)
+            as u64,
+        ..default
     }
     .validate()
     .map_err(|error| error.to_string())

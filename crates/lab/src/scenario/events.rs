@@ -31,9 +31,13 @@ pub enum Event {
     PrimaryMoves,
     /// The rotation of a multi-Region key is waiting for the Region.
     FamilyRotates,
+    /// A node has voted for another node, or has accepted it as the new leader.
+    VoteCast,
+    /// A node has started again after a crash.
+    NodeRestarted,
 }
 
-const NAMES: [(Event, &str); 10] = [
+const NAMES: [(Event, &str); 12] = [
     (Event::VoteWon, "vote-won"),
     (Event::LearnerAdded, "learner-added"),
     (Event::MembershipChange, "membership-change"),
@@ -44,6 +48,8 @@ const NAMES: [(Event, &str); 10] = [
     (Event::PrimarySteppedUp, "primary-stepped-up"),
     (Event::PrimaryMoves, "primary-moves"),
     (Event::FamilyRotates, "family-rotates"),
+    (Event::VoteCast, "vote-cast"),
+    (Event::NodeRestarted, "node-restarted"),
 ];
 
 impl Event {
@@ -62,7 +68,12 @@ impl Event {
     pub fn is_raft(self) -> bool {
         matches!(
             self,
-            Self::VoteWon | Self::LearnerAdded | Self::MembershipChange | Self::SnapshotInstall
+            Self::VoteWon
+                | Self::LearnerAdded
+                | Self::MembershipChange
+                | Self::SnapshotInstall
+                | Self::VoteCast
+                | Self::NodeRestarted
         )
     }
 

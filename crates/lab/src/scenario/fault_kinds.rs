@@ -318,7 +318,7 @@ impl FaultKind {
     }
 
     /// Returns the minimum number of nodes per Region that the kind requires.
-    pub(super) fn nodes_required(self) -> u64 {
+    pub(crate) fn nodes_required(self) -> u64 {
         self.descriptor().nodes_min
     }
 

@@ -7,7 +7,7 @@ use keyrum_peers::faults::PartitionShape;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::{Direction, FaultKind, FaultPlan};
+use super::{Direction, FaultKind, FaultPlan, Origin};
 
 const CUT: &str = "cut";
 
@@ -66,11 +66,15 @@ impl FaultPlan {
     /// Resolves the fault's node settings, sets `kind` from its name, and removes the settings that only select the
     /// kind. As on the command line, `cut` and `delay` apply to a whole Region unless they name a node.
     pub(super) fn resolve(&mut self) -> Result<(), String> {
+        if std::mem::take(&mut self.random) {
+            self.origin = Origin::Random;
+        }
         if let Some(text) = self.inject.take() {
             let timing = Self {
                 name: String::new(),
                 lasts: self.lasts,
                 when: self.when,
+                origin: self.origin,
                 ..Self::new(self.kind, self.at)
             };
             let has_only_timing = *self == timing;

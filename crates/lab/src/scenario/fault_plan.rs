@@ -17,7 +17,8 @@ use crate::formatting::{compact_duration, millis, shell_quote};
 use crate::node_choice::NodeSetting;
 
 /// A fault that is injected at a fixed time or on an event. A run is inconclusive unless each of these faults had an
-/// effect. Write `inject` and `at`, and optionally `for` and `when`. All other fields belong to the older form.
+/// effect. Write `inject` and `at`, and optionally `for`, `when` and `random`. All other fields belong to the older
+/// form.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultPlan {
@@ -51,6 +52,10 @@ pub struct FaultPlan {
     /// default to the event's Region and node. Only simulations support events, and `certificates-end` does not.
     #[serde(default)]
     pub when: Option<Event>,
+    /// If `true`, the fault counts as a random one: it may have no effect, and a simulated partition drops its traffic
+    /// instead of holding it.
+    #[serde(default)]
+    pub(super) random: bool,
     /// The name of the target Region. Default: the first Region.
     #[serde(default)]
     pub region: Option<String>,
@@ -153,6 +158,7 @@ impl FaultPlan {
             at,
             lasts: None,
             when: None,
+            random: false,
             region: None,
             node: None,
             node_setting: None,

@@ -2,7 +2,7 @@
 //!
 //! A seed fixes the plan. Random faults come in *streams*, such as the crashes and partitions of one Region. Each
 //! stream has its own random number generator, so that omitting one fault changes no other. The simulator relies on
-//! this when it shrinks a failing run. A *standard run* is a simulation without a scenario file.
+//! this when it shrinks a failing run. A *mixed run* is a simulation without a scenario, and has the *standard plan*.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ const NO_DURATION: u64 = 0;
 /// The events of a stream whose faults start at fixed times.
 const NO_EVENTS: &[Event] = &[];
 
-/// The kinds of a standard run's faults within a Region, with their weights.
+/// The kinds of a mixed run's faults within a Region, with their weights.
 const WITHIN_REGION_KINDS: [(FaultKind, usize); 11] = [
     (FaultKind::Crash, 11),
     (FaultKind::Blackout, 3),
@@ -48,7 +48,7 @@ const WITHIN_REGION_KINDS: [(FaultKind, usize); 11] = [
     (FaultKind::ClockOff, 4),
 ];
 
-/// The kinds of a standard run's faults between Regions, with their weights.
+/// The kinds of a mixed run's faults between Regions, with their weights.
 const BETWEEN_REGIONS_KINDS: [(FaultKind, usize); 4] = [
     (FaultKind::Sever, 8),
     (FaultKind::CutCourier, 5),
@@ -309,7 +309,7 @@ impl Planner {
         let election_ms = self.election_ms;
         match event {
             // The old leader misses the election and returns as a candidate, so it can compete for the winner's term.
-            Event::VoteWon => {
+            Event::VoteWon | Event::VoteCast | Event::NodeRestarted => {
                 self.add(
                     at_ms,
                     self.default_fault(

@@ -5,9 +5,10 @@
 //! of the last message that it applied. A *cut* is one state of each Region, all taken at the same instant.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use keyrum_consensus::HistoryEntry;
-use keyrum_state::{Event, KeyRef, Message, State};
+use keyrum_state::{Event, IdentityName, IdentityUpdate, KeyRef, Message, State};
 use keyrum_types::Region;
 
 use super::Finding;
@@ -81,7 +82,7 @@ struct Outbox {
 
 /// The subject of a message. A new message replaces a pending one with the same subject, unless the subject is
 /// `NeverReplaced`.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 enum Subject {
     /// The family record: the properties that a multi-Region primary key shares with its replicas.
     Record(KeyRef),
@@ -89,14 +90,16 @@ enum Subject {
     /// The deletion of the key in the sending Region.
     Tombstone(KeyRef),
     ImportReport(KeyRef),
+    Identity(IdentityName),
     NeverReplaced,
 }
 
 /// Returns the subject of a message. This repeats the state machine's rules for replacing pending messages.
 fn subject(message: &Message) -> Subject {
-    let Some(key) = message.key() else {
-        unreachable!("the checked runs send no messages about identities");
-    };
+    if let Message::Identity(update) = message {
+        return Subject::Identity(update.name.lowercased());
+    }
+    let key = message.key().expect("all other messages concern a key");
     match message {
         Message::Record { .. }
         | Message::FirstRecord { .. }
@@ -113,6 +116,16 @@ fn subject(message: &Message) -> Subject {
 }
 
 impl Outbox {
+    /// Queues a message about an identity, without the contents, which this check does not need.
+    fn send_identity(&mut self, name: &IdentityName, revision: u64) {
+        let update = IdentityUpdate {
+            name: name.clone(),
+            revision,
+            identity: None,
+        };
+        self.send(&Message::Identity(Arc::new(update)));
+    }
+
     /// Queues a message under the next number, and drops any pending message that it replaces.
     fn send(&mut self, message: &Message) {
         let new_subject = subject(message);
@@ -136,6 +149,10 @@ impl Outbox {
 struct ChannelHistory {
     outboxes: BTreeMap<Region, Outbox>,
     applied: BTreeMap<Region, Vec<u64>>,
+    /// The latest revision of each identity or tombstone, in the home Region.
+    identities: BTreeMap<IdentityName, u64>,
+    /// The Regions that receive identities.
+    subscribers: BTreeSet<Region>,
 }
 
 impl ChannelHistory {
@@ -147,8 +164,32 @@ impl ChannelHistory {
         channels
     }
 
+    /// Records a change of an identity. Its event lists no messages, but sends one to each subscriber.
+    fn publish(&mut self, name: &IdentityName, revision: u64) {
+        self.identities.insert(name.lowercased(), revision);
+        for to in &self.subscribers {
+            self.outboxes
+                .entry(to.clone())
+                .or_default()
+                .send_identity(name, revision);
+        }
+    }
+
     fn record(&mut self, event: &Event) {
         match event {
+            Event::IdentityPut { record } => self.publish(&record.identity.name(), record.revision),
+            Event::IdentityDeleted { name, revision } => self.publish(name, *revision),
+            Event::IdentitiesShared { with } => {
+                self.subscribers.insert(with.clone());
+                let mut all = Vec::from_iter(&self.identities);
+                all.sort_by_key(|(_, revision)| **revision);
+                for (name, revision) in all {
+                    self.outboxes
+                        .entry(with.clone())
+                        .or_default()
+                        .send_identity(name, *revision);
+                }
+            }
             Event::FamilyChanged { sent, .. }
             | Event::KeyReplicated { sent, .. }
             | Event::MessagesSent { sent } => {

@@ -6,6 +6,10 @@
 
 pub mod ballots;
 pub mod channels;
+pub mod delivery;
+pub mod elections;
+pub mod identity_order;
+pub mod readiness;
 
 pub mod exercised;
 pub mod families;

@@ -1,6 +1,6 @@
 //! Detects the Raft events that can trigger a fault.
 
-use keyrum_consensus::Group;
+use keyrum_consensus::{Ballot, Group};
 use keyrum_lab::scenario::Event;
 use keyrum_types::NodeId;
 
@@ -8,6 +8,9 @@ use keyrum_types::NodeId;
 /// struct holds.
 #[derive(Default)]
 pub(crate) struct RaftEvents {
+    /// Whether the node has restarted and was not polled since.
+    is_restart: bool,
+    ballot: Option<Ballot>,
     is_leader: bool,
     snapshots: u64,
     /// Voters and learners, while the node leads a membership change.
@@ -15,16 +18,33 @@ pub(crate) struct RaftEvents {
 }
 
 impl RaftEvents {
+    /// Returns the detector for a node's start with this number, counted from 1.
+    pub(crate) fn new(boot: u64) -> Self {
+        Self {
+            is_restart: boot > 1,
+            ..Self::default()
+        }
+    }
+
     /// Returns the events since the last call.
     pub(crate) fn poll(&mut self, group: &Group, is_changing_membership: bool) -> Vec<Event> {
         let is_leader = group.is_leader();
         let status = (is_leader && is_changing_membership).then(|| group.status());
+        let ballot = group.ballot();
         let now = Self {
+            is_restart: false,
+            ballot: Some(ballot),
             is_leader,
             snapshots: group.snapshots_begun(),
             members: status.map(|status| (status.voters, status.learners)),
         };
         let mut events = Vec::new();
+        if self.is_restart {
+            events.push(Event::NodeRestarted);
+        }
+        if self.ballot.is_some_and(|old| old < ballot) && ballot.candidate != group.node() {
+            events.push(Event::VoteCast);
+        }
         if now.is_leader && !self.is_leader {
             events.push(Event::VoteWon);
         }

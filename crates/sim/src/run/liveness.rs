@@ -5,19 +5,19 @@ use std::sync::atomic::Ordering;
 
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::{ClockChange, Effect};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
 use keyrum_lab::state_checks::served::NodeProgress;
 use keyrum_types::NodeId;
 
+use super::health::Statuses;
 use super::{Run, in_region};
 use crate::cluster::NodeLocation;
 use crate::network::link_faults::LinkFault;
 use crate::network::tcp::LATENCY_MS_MAX;
 
-/// The statuses of a Region's running nodes.
-type Statuses = BTreeMap<NodeLocation, NodeStatus>;
+/// How long a leader's disk may hang before the `served` check requires another leader.
+const HUNG_LEADER_MS_MAX: u64 = 15_000;
 
 impl Run {
     /// Runs two checks: `log-size`, that every node keeps compacting its log, and `served`, that a connected quorum
@@ -29,13 +29,7 @@ impl Run {
             let statuses = self.statuses(region);
             let mut logs = self.log_statuses(region, &statuses);
             // A node whose timeouts run fast may keep deposing its leader, and a slow one may purge its log late.
-            let has_drift = self.active_faults().any(|(_, injected)| {
-                injected.region == region
-                    && injected
-                        .effects
-                        .iter()
-                        .any(|effect| matches!(effect, Effect::Clock(_, ClockChange::Rate(_))))
-            });
+            let has_drift = statuses.keys().any(|node| self.has_clock_rate(*node));
             if has_drift {
                 logs.clear();
             }
@@ -48,6 +42,7 @@ impl Run {
             let checked = monitor.served.observe(now_ms, &progress);
             let checked = checked.and_then(|()| monitor.log_size.observe(now_ms, &logs));
             checked.map_err(|finding| in_region(region, finding))?;
+            self.check_health(region, &statuses)?;
         }
         Ok(())
     }
@@ -57,14 +52,18 @@ impl Run {
         self.scenario.as_ref()?.topology.unstable_leader_reason()
     }
 
-    fn statuses(&self, region: usize) -> Statuses {
+    pub(super) fn statuses(&self, region: usize) -> Statuses {
         let status = |location: NodeLocation| {
             let process = self.machine(location).process.borrow();
             let running = process
                 .running
                 .as_ref()
                 .filter(|_| process.exit.is_none())?;
-            Some((location, running.group.status()))
+            // Leases and readiness depend on the node's own clock.
+            let status = self
+                .hosts
+                .with_clock_of(&location.host(), || running.group.status());
+            Some((location, status))
         };
         let members = self.roster.nodes_in(region).into_iter();
         members.filter_map(status).collect()
@@ -76,8 +75,11 @@ impl Run {
             let Some(status) = statuses.get(&member) else {
                 return NodeProgress::default();
             };
+            let is_hung = self.health.as_ref().is_some_and(|checks| {
+                checks.hung_for_ms(member, self.time.ms()) > HUNG_LEADER_MS_MAX
+            });
             let mut progress = NodeProgress {
-                is_leader: status.role == Role::Leader,
+                is_leader: status.role == Role::Leader && !is_hung,
                 last_log: status.last_log,
                 committed: status.committed,
                 ..NodeProgress::default()
@@ -161,19 +163,19 @@ impl Run {
         statuses.iter().filter(working).map(log).collect()
     }
 
-    fn is_partitioned(&self, one: NodeLocation, other: NodeLocation) -> bool {
+    pub(super) fn is_partitioned(&self, one: NodeLocation, other: NodeLocation) -> bool {
         let (one, other) = (one.host(), other.host());
         self.link_faults
             .between(&one, &other)
             .any(LinkFault::blocks_traffic)
     }
 
-    fn has_working_disk(&self, location: NodeLocation) -> bool {
+    pub(super) fn has_working_disk(&self, location: NodeLocation) -> bool {
         !self.failing_disks.contains_key(&location) && !self.damaged_disks.contains_key(&location)
     }
 
     /// Returns the latency that a fault adds to a node's disk.
-    fn disk_latency_ms(&self, location: NodeLocation) -> u64 {
+    pub(super) fn disk_latency_ms(&self, location: NodeLocation) -> u64 {
         self.machine(location)
             .disk_latency
             .ms

@@ -31,6 +31,8 @@ pub(crate) struct Run {
     pub(crate) minutes: f64,
     pub(crate) nodes: u64,
     pub(crate) scenario: Option<PathBuf>,
+    /// Whether the seed draws the scenario.
+    pub(crate) is_swarm: bool,
     /// The safety mechanism to switch off.
     pub(crate) without: Option<Mechanism>,
     /// The name of a planted bug, a deliberate defect, to enable.
@@ -69,10 +71,17 @@ fn simulate() {
     let request = fs::read(directory.join("options")).unwrap();
     let (request, is_traced): (Run, bool) = serde_json::from_slice(&request).unwrap();
     let create = |name| BufWriter::new(File::create(directory.join(name)).unwrap());
+    let base = if request.is_swarm {
+        SimOptions::swarm(request.seed)
+    } else {
+        SimOptions {
+            regions: request.regions,
+            minutes: request.minutes,
+            nodes: request.nodes,
+            ..SimOptions::new(request.seed)
+        }
+    };
     let mut options = SimOptions {
-        regions: request.regions,
-        minutes: request.minutes,
-        nodes: request.nodes,
         faults: request.faults,
         without: request.without.into_iter().collect(),
         disaster: request.disaster.map(|name| name.parse().unwrap()),
@@ -80,7 +89,7 @@ fn simulate() {
         planted_bug: request
             .plant
             .map(|name| PlantedBug::from_name(&name).unwrap()),
-        ..SimOptions::new(request.seed)
+        ..base
     };
     if request.without_bug {
         options.planted_bug = options.planted_bug.and_then(PlantedBug::control);
@@ -110,6 +119,14 @@ impl Run {
             regions,
             minutes,
             nodes: 3,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn swarm(seed: u64) -> Self {
+        Self {
+            seed,
+            is_swarm: true,
             ..Self::default()
         }
     }

@@ -11,6 +11,7 @@ mod results;
 mod scenarios;
 mod scripts;
 mod stale_reads;
+mod swarm;
 mod triggers;
 mod workloads;
 

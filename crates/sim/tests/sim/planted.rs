@@ -16,14 +16,14 @@ use crate::{ALL_FAULTS, independent_checker};
 const BUG_FILTER_VARIABLE: &str = "KEYRUM_LAB_PLANT";
 
 /// The maximum number of seeds that a search without a scenario may need.
-pub(crate) const SEEDS_MAX: u64 = 200;
+const SEEDS_MAX: u64 = 200;
 
 /// The maximum number of seeds that a bug's own scenario may need. Most scenarios trigger their bug with every seed,
 /// but a few depend on a race.
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 20] = [
+const EXPECTED_CHECKS: [(&str, &str); 24] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
     ("digest-skipped", "replicas-agree"),
@@ -44,6 +44,10 @@ const EXPECTED_CHECKS: [(&str, &str); 20] = [
     ("reunion-only-resends", "families"),
     ("late-votes-dropped", "served"),
     ("snapshots-stop", "log-size"),
+    ("joint-abandoned", "healed"),
+    ("hung-disk-ignored", "ready"),
+    ("fixed-delivery-timeout", "delivery"),
+    ("identities-reordered", "identity-order"),
 ];
 
 /// The bugs that a search without a scenario must find too.

@@ -1,8 +1,10 @@
 //! `keyrum lab sim --seeds`: the same simulation with many seeds.
 
+use std::cell::Cell;
 use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
+use keyrum_lab::experiment::Status;
 use keyrum_node::output;
 use keyrum_sim::Series;
 use tokio::time::Instant;
@@ -13,26 +15,33 @@ use crate::Failure;
 use crate::cli::LabSim;
 
 /// Runs all seeds, reports each one that does not pass as soon as it finishes, and prints a summary. Returns the exit
-/// code of the worst result.
+/// code of the worst result. A search reports only failures, and starts no seed after the first one.
 pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
-    let count = usize::try_from(args.seeds.map_or(1, |count| count.get()))?;
+    let count = usize::try_from(args.seed_count())?;
     let mut series = Series::default();
+    let is_found = Cell::new(false);
     let started = Instant::now();
     let interrupted = batch::run_all(
         args.scenario.as_deref(),
-        batch::each_seed(args),
+        batch::each_seed(args).take_while(|_| !is_found.get()),
         count,
         |seed, result| {
             let verdict = match result {
                 Ok(verdict) => verdict,
                 Err(cause) => {
                     series.add_aborted(seed);
+                    is_found.set(args.is_search());
                     output::print_stderr(&cause);
                     return Ok(());
                 }
             };
+            let has_failed = verdict.status == Status::Failed;
+            if has_failed {
+                is_found.set(args.is_search());
+            }
             let mut text = series
                 .add_verdict(&verdict)
+                .filter(|_| has_failed || !args.is_search())
                 .map(|line| line + "\n")
                 .unwrap_or_default();
             if let Some(measurements) = &verdict.measurements {

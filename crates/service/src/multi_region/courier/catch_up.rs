@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use keyrum_state::{Feature, IdentityBacklog, Message, State};
 use keyrum_types::Region;
+use keyrum_types::planted::{self, Bug};
 
 use super::batch::MESSAGES_MAX;
 
@@ -27,7 +28,10 @@ impl CatchUp {
     /// Returns the identity messages after number `received`, or `None` if there are none.
     pub(super) fn begin(state: &State, to: &Region, received: u64) -> Option<Self> {
         let backlog = state.identity_backlog(to)?;
-        if backlog.last <= received || !state.has(Feature::AtomicIdentities) {
+        if backlog.last <= received
+            || !state.has(Feature::AtomicIdentities)
+            || planted::is(Bug::IdentitiesReordered)
+        {
             return None;
         }
         let messages = state

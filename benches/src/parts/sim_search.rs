@@ -1,0 +1,69 @@
+//! The second half of part `sim`: how soon the simulator's default search finds a failure.
+//!
+//! **Question.** How many CPU seconds does `keyrum lab sim --without NAME` take to find a failure, for each safety
+//! mechanism? The target is 300 s for all of them together.
+//!
+//! **Estimate.** A seed costs about 0.3 s. Most failures should show in one seed of ten, and those that need a race with
+//! an election in one of fifty, so the total should be about a minute.
+
+use std::path::Path;
+use std::process::Command;
+
+use keyrum_types::Mechanism;
+use serde_json::Value;
+
+use crate::Failure;
+use crate::process::cpu_time_of_children;
+use crate::report::{Report, Row};
+
+/// The first seed of each search. The time to a find varies about as much as its mean, so one search says little.
+const FIRST_SEEDS: [u64; 3] = [1_000_000, 2_000_000, 3_000_000];
+
+pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
+    let mut totals = [0.0; FIRST_SEEDS.len()];
+    for mechanism in Mechanism::ALL {
+        let mut finds = Vec::new();
+        for (seed, total) in FIRST_SEEDS.into_iter().zip(&mut totals) {
+            let cpu_before = cpu_time_of_children()?;
+            let find = search(keyrum, mechanism, seed)?;
+            let cpu_s = cpu_time_of_children()?
+                .saturating_sub(cpu_before)
+                .as_secs_f64();
+            *total += cpu_s;
+            finds.push(format!("{cpu_s:.1} s ({find})"));
+        }
+        report.detail(format!("without {mechanism}: {}", finds.join(", ")));
+    }
+    report.row(&Row {
+        label: "`lab sim --without`: CPU seconds to find the failures of all mechanisms",
+        setup: "swarm runs, from three first seeds",
+        result: totals.map(|total| format!("{total:.0}")).join(", "),
+        ratio: String::new(),
+    });
+    Ok(())
+}
+
+/// Searches until a seed fails, and returns that seed and its first failed check as text.
+fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<String, Failure> {
+    let output = Command::new(keyrum)
+        .args(["lab", "sim", "--json", "--until-failure"])
+        .args([
+            "--without",
+            mechanism.name(),
+            "--seed",
+            &first_seed.to_string(),
+        ])
+        .output()
+        .map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
+    let verdicts = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    let find = verdicts
+        .map_while(Result::ok)
+        .filter(|verdict| verdict["status"] == "failed")
+        .find_map(|verdict| {
+            let check = verdict["findings"][0]["check"].as_str()?;
+            Some(format!("seed {}: {check}", verdict["seed"]))
+        });
+    Ok(find.ok_or_else(|| {
+        format!("the search from seed {first_seed} found no failure without {mechanism}")
+    })?)
+}

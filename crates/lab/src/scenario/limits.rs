@@ -1,0 +1,40 @@
+//! The `[limits]` table of a scenario file.
+
+use std::num::NonZeroUsize;
+
+use serde::Deserialize;
+use serde::de::{self, Deserializer};
+
+/// Internal limits of the nodes. Low values make rare paths common, such as a backlog that takes several batches. Only a
+/// simulation supports them, and a size above the production limit has no effect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeLimits {
+    /// The most log entries in one AppendEntries RPC. Default: `300`.
+    #[serde(default)]
+    pub append_entries: Option<NonZeroUsize>,
+    /// The most messages in one delivery to another Region. Default: `256`.
+    #[serde(default)]
+    pub delivery_messages: Option<NonZeroUsize>,
+    /// The size of the cache for the newest log entries. Default: 16 KiB, or the production size of 1 MiB in a run that
+    /// measures.
+    #[serde(default)]
+    pub log_cache_bytes: Option<NonZeroUsize>,
+    /// The size at which the log and the event history start a new file. Default: 8 MiB.
+    #[serde(default)]
+    pub segment_bytes: Option<NonZeroUsize>,
+    /// How long a healthy disk takes for a sync, from 0 to 20 milliseconds. A power loss meanwhile can lose or tear the
+    /// write. Use the fault `slow-disk` for a slower disk.
+    #[serde(default, deserialize_with = "sync_ms")]
+    pub sync_ms: u64,
+}
+
+/// Deserializes a sync time that is negligible for the checks' time limits.
+fn sync_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    match u64::deserialize(deserializer)? {
+        ms @ ..=20 => Ok(ms),
+        _ => Err(de::Error::custom(
+            "`sync_ms` must be from 0 to 20; use the fault `slow-disk` for a slower disk",
+        )),
+    }
+}

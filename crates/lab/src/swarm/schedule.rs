@@ -1,0 +1,278 @@
+//! Arranges the faults of a swarm seed in time.
+//!
+//! A seed follows one of three patterns:
+//!
+//! - *Steady*: faults of up to three kinds start at random times.
+//! - *Failovers*: the leader fails again and again, and each time its followers have a fault at about the same moment.
+//! - *Triggered*: faults wait for one kind of event, which other faults or the clients cause.
+//!
+//! Short faults hide a Region that is stuck, because the next fault or the healing frees it. Many steady seeds
+//! therefore end with a *liveness phase*, as in TigerBeetle's simulator. It leaves a quorum healthy, and keeps faults in
+//! place around it for longer than the checks `served`, `ready` and `delivery` wait for progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fault::{Cluster, Fault, long_tail};
+use crate::formatting::list;
+use crate::scenario::FaultKind::{self, *};
+use crate::scenario::{Event, NodeChoice, StoreFault};
+use crate::seeded_rng::SeededRng;
+use crate::state_checks::{delivery, readiness};
+
+/// The kinds that a seed chooses from. It first chooses a row, so that rows with many variants do not dominate.
+#[rustfmt::skip]
+const WITHIN_REGION: [&[FaultKind]; 5] = [
+    &[Isolate, Isolate, Isolate, OneWay, CutPair, Minority, Halves, Bridge, Ring, Stall],
+    &[Crash, Crash, Crash, Blackout, Blackout, LostWrites, TornWrites, SyncFails, DiskFull, BitFlip],
+    &[SlowDisk, SlowDisk, Slow],
+    &[Lose, Repeat, Reorder, Bandwidth, CutClient, ClockOff, ClockJump, ClockRate],
+    &[MemberAdded, SnapshotNow, PurgeNow, DomainKeyTurns, TimePasses],
+];
+const BETWEEN_REGIONS: [FaultKind; 6] = [Sever, Sever, Sever, CutCourier, Delay, Distant];
+
+/// When the first fault can start. By then, each Region has a stable leader and the clients have their keys.
+const FROM_MS: u64 = 3_000;
+
+/// The time in which a Region usually replaces its leader and reconnects.
+const FAILOVER_MS: u64 = 2_500;
+
+/// The faults of one seed.
+pub(super) struct Schedule {
+    pub(super) faults: Vec<Fault>,
+    /// When the last fault ends at the latest.
+    pub(super) end_ms: u64,
+    pattern: String,
+    cluster: Cluster,
+    rng: SeededRng,
+}
+
+impl Schedule {
+    pub(super) fn draw(seed: u64, cluster: Cluster, has_stores: bool) -> Self {
+        let mut schedule = Self {
+            faults: Vec::new(),
+            end_ms: FROM_MS + 12_000,
+            pattern: "steady".to_owned(),
+            cluster,
+            rng: SeededRng::new(seed, "swarm faults"),
+        };
+        let has_spare_nodes = cluster.nodes >= 3;
+        match schedule.rng.below(100) {
+            0..30 if has_spare_nodes => schedule.add_failovers(),
+            30..55 if cluster.nodes > 1 || cluster.is_multi_region() => schedule.add_triggered(),
+            55..80 if has_spare_nodes || cluster.is_multi_region() => {
+                schedule.end_ms = FROM_MS + 3_000;
+                schedule.add_steady(has_stores);
+                schedule.add_liveness_phase();
+            }
+            _ => {
+                if schedule.rng.percent(10) {
+                    schedule.end_ms = long_tail(&mut schedule.rng, 20_000).min(120_000);
+                }
+                schedule.add_steady(has_stores);
+            }
+        }
+        schedule.faults.sort_by_key(|fault| fault.at_ms);
+        schedule
+    }
+
+    /// Returns the pattern and the kinds of faults, by name.
+    pub(super) fn choices(&self) -> BTreeMap<String, String> {
+        let kinds = BTreeSet::from_iter(self.faults.iter().map(|fault| fault.kind));
+        [
+            ("pattern".to_owned(), self.pattern.clone()),
+            ("faults".to_owned(), list(kinds)),
+        ]
+        .into()
+    }
+
+    fn fault(&mut self, kind: FaultKind, region: &str) -> Fault {
+        Fault::draw(&mut self.rng, kind, self.cluster, region)
+    }
+
+    /// Adds the part of a fault that lies before the end.
+    fn add(&mut self, at_ms: u64, mut fault: Fault) {
+        if at_ms < self.end_ms {
+            (fault.at_ms, fault.for_ms) = (at_ms, fault.for_ms.min(self.end_ms - at_ms));
+            self.faults.push(fault);
+        }
+    }
+
+    /// Draws a kind that the cluster supports.
+    fn kind(&mut self, rows: &[&[FaultKind]]) -> FaultKind {
+        loop {
+            let row = self.rng.pick(rows);
+            let kind = self.rng.pick(row);
+            if self.cluster.supports(kind) {
+                return kind;
+            }
+        }
+    }
+
+    /// Returns the starts of episodes that take about `length_ms` each.
+    fn episodes(&mut self, length_ms: u64) -> Vec<u64> {
+        let starts = (0..(self.end_ms - FROM_MS) / length_ms).map(|nth| FROM_MS + nth * length_ms);
+        starts.map(|at_ms| at_ms + self.rng.below(200)).collect()
+    }
+
+    fn add_steady(&mut self, has_stores: bool) {
+        let mut kinds = vec![if self.cluster.is_multi_region() {
+            self.rng.pick(&BETWEEN_REGIONS)
+        } else {
+            self.kind(&WITHIN_REGION[..2])
+        }];
+        for _ in 0..self.rng.below(3) {
+            kinds.push(self.kind(&WITHIN_REGION));
+        }
+        kinds.extend(has_stores.then(|| Store(self.rng.pick(&StoreFault::ALL))));
+        // A long run has longer faults, not more of them.
+        let stretch = (self.end_ms / 15_000).max(1);
+        for kind in kinds {
+            let gap_ms = stretch
+                * if kind == MemberAdded {
+                    6_000
+                } else {
+                    self.rng.pick(&[1_500, 3_000])
+                };
+            let mut at_ms = FROM_MS + self.rng.below(1_000);
+            while at_ms < self.end_ms {
+                let region = self.rng.pick(self.cluster.regions);
+                let mut fault = self.fault(kind, region);
+                fault.for_ms *= stretch;
+                match kind {
+                    MemberAdded => self.replace_member(at_ms, region),
+                    _ => self.add(at_ms, fault),
+                }
+                at_ms += self.rng.between(gap_ms / 10, 2 * gap_ms);
+            }
+        }
+    }
+
+    fn replace_member(&mut self, at_ms: u64, region: &str) {
+        // A later change can repair what an earlier one left behind, so either kind must sometimes be the last.
+        let is_last = at_ms + 2 * FAILOVER_MS > self.end_ms;
+        let count = if is_last && self.rng.percent(70) {
+            1
+        } else {
+            2
+        };
+        for &(kind, after_ms) in &[(MemberAdded, 0), (MemberRemoved, FAILOVER_MS)][..count] {
+            let fault = self.fault(kind, region);
+            self.add(at_ms + after_ms, fault);
+        }
+    }
+
+    fn add_failovers(&mut self) {
+        self.pattern = "failovers".to_owned();
+        self.end_ms = FROM_MS + 6 * FAILOVER_MS;
+        let region = self.rng.pick(self.cluster.regions);
+        let on_leader = self.rng.pick(&[Isolate, Isolate, Stall, OneWay, Crash]);
+        let on_followers = self
+            .rng
+            .pick(&[Crash, Crash, Crash, Crash, Crash, CutPair, SlowDisk, Slow]);
+        let on_followers = self.fault(on_followers, region);
+        let has_slow_clock = self.rng.percent(80);
+        for at_ms in self.episodes(FAILOVER_MS) {
+            let for_ms = self.rng.between(1_000, 1_800);
+            let kinds = has_slow_clock
+                .then_some(ClockRate)
+                .into_iter()
+                .chain([on_leader]);
+            for kind in kinds {
+                let fault = self.fault(kind, region).on(NodeChoice::Leader);
+                self.add(at_ms, fault.lasting(for_ms));
+            }
+            for follower in self.cluster.roles().split_off(1) {
+                let mut fault = on_followers.clone().on(follower);
+                fault.for_ms = fault.for_ms.min(for_ms);
+                let start_ms = self.rng.between(at_ms - 150, at_ms + 10);
+                self.add(start_ms, fault);
+            }
+        }
+    }
+
+    fn add_triggered(&mut self) {
+        let is_raft = !self.cluster.is_multi_region();
+        let mut events = Vec::from_iter(Event::all().filter(|event| event.is_raft() == is_raft));
+        // Other patterns hit elections and restarts too, but rarely a change of voters.
+        events.extend([Event::MembershipChange; 2].iter().filter(|_| is_raft));
+        let event = self.rng.pick(&events);
+        self.pattern = format!("triggered by {event}");
+        let kind = if is_raft {
+            self.rng.pick(&[Crash, Crash, Blackout, Isolate, SlowDisk])
+        } else {
+            self.rng.pick(&[Sever, Sever, Distant, Crash])
+        };
+        let changes_members = matches!(
+            event,
+            Event::LearnerAdded | Event::MembershipChange | Event::SnapshotInstall
+        );
+        for at_ms in self.episodes(if changes_members { 4_000 } else { 2_000 }) {
+            let region = self.rng.pick(self.cluster.regions);
+            // Without a target, the fault hits the Region and the node of its event.
+            let fault = self.fault(kind, region).without("node").without("region");
+            self.add(at_ms, fault.with("when", event.name()));
+            let cause = match event {
+                // A node that joins after a purge needs a snapshot.
+                _ if changes_members => PurgeNow,
+                _ if is_raft => Crash,
+                // Clients cause the other events, whose steps overlap more on slow links.
+                _ => Distant,
+            };
+            let cause = self.fault(cause, region).without("node");
+            self.add(at_ms, cause);
+            if changes_members {
+                self.replace_member(at_ms + 200, region);
+            }
+        }
+    }
+
+    fn add_liveness_phase(&mut self) {
+        let at_ms = self.end_ms + FAILOVER_MS;
+        self.pattern += &format!(", with a liveness phase from {at_ms} ms");
+        let region = self.rng.pick(self.cluster.regions);
+        let (for_ms, faults) =
+            if self.cluster.nodes < 3 || self.cluster.is_multi_region() && self.rng.percent(50) {
+                let latency_ms = long_tail(&mut self.rng, 500).min(4_000);
+                let fault = self
+                    .fault(Distant, region)
+                    .with("latency", format!("{latency_ms}ms"));
+                (delivery::limit_ms(latency_ms) + 8_000, vec![fault])
+            } else {
+                let for_ms = readiness::LIMIT_MS + long_tail(&mut self.rng, 1_500).min(20_000);
+                (for_ms, self.faults_around_quorum(region, for_ms))
+            };
+        self.end_ms = at_ms + for_ms;
+        for fault in faults {
+            self.add(at_ms, fault.lasting(for_ms));
+        }
+    }
+
+    /// Chooses a quorum, which usually lacks the leader, and returns faults for all other nodes.
+    fn faults_around_quorum(&mut self, region: &str, for_ms: u64) -> Vec<Fault> {
+        let mut roles = self.cluster.roles();
+        roles.rotate_left(usize::from(self.rng.percent(25)));
+        let (outsiders, quorum) = roles.split_at((roles.len() - 1) / 2);
+        let mut faults = Vec::new();
+        // The leader comes last, because its crash changes the meaning of the other roles.
+        for node in outsiders.iter().rev() {
+            let kind = self.rng.pick(&[
+                CutPair, CutPair, CutPair, CutPair, SlowDisk, SlowDisk, Crash, Isolate, OneWay,
+            ]);
+            let fault = self.fault(kind, region).on(*node);
+            match kind {
+                // The disk hangs for the whole phase.
+                SlowDisk => faults.push(fault.with("latency", format!("{for_ms}ms"))),
+                // The node keeps one link, through which it can disturb the quorum.
+                CutPair => {
+                    let kept = self.rng.pick(quorum);
+                    let lost = roles.iter().filter(|peer| ![kept, *node].contains(peer));
+                    faults.extend(
+                        lost.map(|peer| fault.clone().with("to", format!("{region}/{peer}"))),
+                    );
+                }
+                _ => faults.push(fault),
+            }
+        }
+        faults
+    }
+}
