@@ -44,6 +44,7 @@ mod catch_up;
 mod overtake;
 mod receive;
 mod reseal;
+mod timeout;
 mod unused_channels;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -55,7 +56,8 @@ use keyrum_crypto::RegionPublicKey;
 use keyrum_peers::AdaptiveTimeout;
 use keyrum_runtime::lock;
 use keyrum_state::{Channel, Command, KeyRef, Message, State, command};
-use keyrum_types::{LogIndex, NodeId, Region};
+use keyrum_types::planted::{self, Bug};
+use keyrum_types::{Batch, LogIndex, NodeId, Region};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -67,9 +69,7 @@ use crate::multi_region::remote_regions::RemoteRegionLookup;
 use batch::{MESSAGES_MAX, first_batch};
 use catch_up::CatchUp;
 pub(crate) use receive::DeliveryReceiver;
-
-/// How long a node on a fast link may take to respond before the courier tries another. Resending a delivery is safe.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+use timeout::{CALL_TIMEOUT, call_timeout};
 
 /// The initial and the maximum backoff after a failure.
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -385,7 +385,12 @@ impl Replication {
             let channel = state.channel(&to);
             let after = route.received(channel);
             let held = self.faults.held_messages(&state, &to, after);
-            let batch = route.next_batch(&state, after, held.first());
+            let mut batch = route.next_batch(&state, after, held.first());
+            batch.truncate(
+                self.world
+                    .switches()
+                    .batch_max(Batch::Delivery, MESSAGES_MAX),
+            );
             (channel, after, batch, held)
         };
         // Trim the acknowledged messages from the outbox first, if that is due.
@@ -464,8 +469,15 @@ impl Replication {
         };
         let mut waited = None;
         for node in nodes {
-            let (started, limit) = (Instant::now(), timeout.at_least(CALL_TIMEOUT));
+            let round_trip = group.round_trip_to(&route.to, node);
+            let (started, limit) = (Instant::now(), call_timeout(*timeout, delivery, round_trip));
             match group.deliver(&route.to, node, delivery, limit).await {
+                Ok(_)
+                    if planted::is(Bug::FixedDeliveryTimeout)
+                        && started.elapsed() >= CALL_TIMEOUT =>
+                {
+                    failure = "the request timed out".to_owned();
+                }
                 Ok(receipt) => {
                     route.preferred_node = Some(node);
                     route.probe_timeout.record_success(started.elapsed());
