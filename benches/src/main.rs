@@ -262,6 +262,7 @@ async fn measure(part: Part, settings: &RunSettings, report: &mut Report) -> Res
         Part::Propagation => parts::multi_region::propagation::run(settings, report).await,
         Part::Rotations => parts::multi_region::rotations::run(settings, report).await,
         Part::Fixture => parts::test_fixture::run(settings, report).await,
+        Part::FailoverCheck => parts::failover_check::run(settings, report).await,
         Part::Backup => parts::backup::run(settings, report).await,
         Part::History => parts::history::run(settings, report).await,
         Part::Dev => parts::dev::run(settings, report).await,

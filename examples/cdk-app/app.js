@@ -25,5 +25,6 @@ new kms.CfnAlias(standby, 'Alias', { aliasName: 'alias/orders', targetKeyId: rep
 
 if (app.node.tryGetContext('fix')) {
   const replicaArn = main.formatArn({ service: 'kms', region: 'eu-west-1', resource: 'key', resourceName: key.keyId });
-  handler.addToRolePolicy(new iam.PolicyStatement({ actions: ['kms:Decrypt'], resources: [replicaArn] }));
+  const actions = ['kms:Decrypt', 'kms:Encrypt', 'kms:ReEncrypt*', 'kms:GenerateDataKey*'];
+  handler.addToRolePolicy(new iam.PolicyStatement({ actions, resources: [replicaArn] }));
 }

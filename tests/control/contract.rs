@@ -143,6 +143,9 @@ async fn check_contract(mode: RunMode) {
     for over_http in [false, true] {
         cluster.over_http = over_http;
         check_api_faults(&cluster).await;
+        cluster.wait_until_writable().await;
+        let (passed, printed) = cluster.try_run("failover check").await;
+        assert!(!passed && printed.contains("has no replica"), "{printed}");
         check_key_store_faults(&cluster).await;
         check_clock(&cluster).await;
     }

@@ -1,6 +1,7 @@
 //! End-to-end tests of `keyrum dev` as a drop-in replacement for LocalStack and local-kms.
 
 mod enforcement;
+mod failover;
 mod fidelity;
 mod forward;
 mod groups;

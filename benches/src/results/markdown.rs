@@ -24,7 +24,10 @@ pub(super) const SECTIONS: [(&str, &[Part]); 9] = [
     ("Many keys", &[Part::Keys]),
     ("Backup and restore", &[Part::Backup]),
     ("Event history", &[Part::History]),
-    ("Multi-Region keys", &[Part::Propagation, Part::Rotations]),
+    (
+        "Multi-Region keys",
+        &[Part::Propagation, Part::Rotations, Part::FailoverCheck],
+    ),
     ("Simulator", &[Part::Sim]),
 ];
 
@@ -99,6 +102,10 @@ fn provenance(results: &Results, requested: &[Part]) -> String {
         build.benches_profile,
         build.machine,
     );
+    if keyrum.profile == "dist-pgo" {
+        text += "- **Profile-guided optimization:** Keyrum only. The bare server and the load generator have none, and the \
+                 other baselines are used as their packages ship them.\n";
+    }
     let mut baselines = BTreeSet::new();
     let mut runs = BTreeMap::<&Run, Vec<String>>::new();
     for (part, result) in results.in_order() {

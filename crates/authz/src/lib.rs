@@ -55,6 +55,8 @@ pub use policy::error::MalformedPolicy;
 pub use policy::formatting::format_policy;
 pub use policy::iam_rules::{IamDocument, check_for_iam};
 pub use policy::rewrite::{normalize_policy, replace_principals};
+pub use policy::statement::Statement;
+pub use policy::statement::inspect::matches_wildcards;
 pub use policy::{Policy, PolicyKind, default_policy};
 pub use principal::{
     InvalidPrincipal, NamedPrincipal, PrincipalMatch, check_grant_principal, is_service_name,

@@ -171,7 +171,8 @@ impl Policy {
         })
     }
 
-    pub(crate) fn statements(&self) -> &[Statement] {
+    /// Returns the statements, in the order of the document.
+    pub fn statements(&self) -> &[Statement] {
         &self.statements
     }
 

@@ -75,6 +75,7 @@ pub use operations::key_store::{
     DescribeCustomKeyStoresInput, HsmClusterConfig, KeyStoreBackends, KeyStoreEntry, KeyStoreInput,
     ProxyCredential, XksProxyConfig,
 };
+pub use operations::key_use_checks::check_state;
 pub use operations::last_use::GetKeyLastUsageOutput;
 pub use operations::lifecycle::{
     CancelKeyDeletionOutput, CreateKeyInput, DescribeKeyInput, KeyEntry, KeyInput, ListKeysInput,
@@ -104,7 +105,7 @@ pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResource
 pub use request::attestation::{RecipientInput, SecretOutput};
 pub use request::audit_trace::{AuditTrace, AuditTraceData};
 pub use request::call_trace::{CallTrace, UsedView};
-pub use request::dry_run::with_evidence;
+pub use request::dry_run::{HypotheticalCallers, with_evidence};
 pub use request::pagination::{Page, PageRequest};
 pub use request::quota::RequestQuotas;
 pub use secrets::ExportedKeys;

@@ -8,6 +8,8 @@
 //!
 //! Source: IAM User Guide, "Grammar of the IAM JSON policy language" and the pages on its elements.
 
+pub(crate) mod inspect;
+
 use std::collections::BTreeMap;
 
 use crate::policy::condition::{Condition, ConditionOptions};
@@ -21,7 +23,7 @@ use crate::request_view::RequestView;
 
 /// A parsed statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Statement {
+pub struct Statement {
     pub(crate) deny: bool,
     pub(crate) sid: Option<Box<str>>,
     /// `None` in an identity policy, which applies to the identity that it is attached to.
@@ -203,7 +205,7 @@ impl Statement {
     }
 
     /// Returns the principals that the statement names.
-    pub(crate) fn named_principals(&self) -> &[NamedPrincipal] {
+    pub fn named_principals(&self) -> &[NamedPrincipal] {
         self.principals
             .as_ref()
             .map_or(&[], |principals| &principals.named)

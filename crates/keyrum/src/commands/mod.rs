@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod env;
+pub(crate) mod failover;
 pub(crate) mod fault;
 pub(crate) mod health;
 pub(crate) mod hsm;

@@ -510,7 +510,7 @@ fn check_context(
 
 /// Checks that the key state allows the material to be used. Source: AWS KMS Developer Guide, "Key states of AWS KMS
 /// keys".
-pub(super) fn check_state(state: &State, key: &Key) -> Result<(), ServiceError> {
+pub fn check_state(state: &State, key: &Key) -> Result<(), ServiceError> {
     match state.effective_state(key) {
         KeyState::Enabled => Ok(()),
         KeyState::Updating if key.has_all_material() => Ok(()),

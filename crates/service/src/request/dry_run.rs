@@ -9,7 +9,7 @@ use std::pin::pin;
 use keyrum_authz::{Evidence, collect_evidence};
 use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, Command, IdentityName, State, decide};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::{
@@ -47,18 +47,31 @@ impl LogClient {
     }
 }
 
+/// Creates the callers of requests that nobody has sent.
+#[derive(Clone, Copy)]
+pub struct HypotheticalCallers<'s> {
+    /// The state that has the identities.
+    pub state: &'s State,
+    /// When their sessions are issued.
+    pub now: UnixMillis,
+}
+
 impl IdentityManager {
+    /// Returns the hypothetical callers of a state, whose sessions begin now.
+    pub fn hypothetical<'s>(&self, state: &'s State) -> HypotheticalCallers<'s> {
+        let now = self.world.clock.now();
+        HypotheticalCallers { state, now }
+    }
+}
+
+impl HypotheticalCallers<'_> {
     /// Returns the caller for an identity, without any details of a request. A role acts through a session of the given
     /// name.
     ///
     /// Returns `None` if the identity does not exist. An undeclared account, which no operator has created, has only
     /// its root user.
-    pub fn caller_for_identity(
-        &self,
-        state: &State,
-        name: &IdentityName,
-        session: &str,
-    ) -> Option<Caller> {
+    pub fn caller_for_identity(&self, name: &IdentityName, session: &str) -> Option<Caller> {
+        let state = self.state;
         match name {
             IdentityName::Account(account) if state.account_is_declared(*account) => {
                 Some(caller_of_root(state, *account))
@@ -91,14 +104,14 @@ impl IdentityManager {
         session: &str,
     ) -> Option<Caller> {
         undeclared::caller(
-            &self.group.state(),
+            self.state,
             &self.bare_session(account, undeclared::session_principal(role_arn, session)),
         )
     }
 
     /// Returns a session without credentials, policies or tags.
     fn bare_session(&self, account: AccountId, principal: SessionPrincipal) -> Session {
-        let now = self.world.clock.now();
+        let now = self.now;
         Session {
             access_key: String::new(),
             secret: Zeroizing::default(),

@@ -1,0 +1,4 @@
+//! Words the cause of a failure, and its fix. `key` covers the key itself, and `access` a principal's permissions.
+
+pub(crate) mod access;
+pub(crate) mod key;

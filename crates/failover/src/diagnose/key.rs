@@ -1,0 +1,149 @@
+//! The causes that affect all principals of a key: a missing replica, the key state, the material and the aliases.
+
+use keyrum_service::check_state;
+use keyrum_state::MaterialVersion;
+use keyrum_types::{AliasName, KeyState, Origin, Region};
+
+use crate::findings::{Diagnosis, Fix};
+use crate::report::{Cause, Place};
+use crate::side::Member;
+
+/// Describes a key that no surviving Region has. `to` is the only such Region, if the user chose one.
+pub(crate) fn no_replica(lost: &Member<'_>, to: Option<&Region>) -> Diagnosis {
+    let (state, key, region) = (lost.site.state, lost.key, lost.region());
+    let target = to.map_or("another Region", Region::as_str);
+    let mut roster = state
+        .family(key.reference())
+        .into_iter()
+        .flat_map(|family| family.roster.keys());
+    let fix = match roster.find(|other| *other != region && to.is_none_or(|to| to == *other)) {
+        Some(other) => {
+            format!("Wait until the replica has reached {other}, as `keyrum test settle` does")
+        }
+        None if key.multi_region.is_some() => format!("Replicate it to {target}"),
+        None if state.managed_alias(key.reference()).is_some() => {
+            "An AWS managed key cannot be replicated. Use your own multi-Region key".to_owned()
+        }
+        None => "A single-Region key cannot be replicated. Replace it with a multi-Region key"
+            .to_owned(),
+    };
+    let loss = match key.usage {
+        keyrum_types::KeyUsage::EncryptDecrypt => "Its data cannot be decrypted",
+        _ => "It cannot be used",
+    };
+    Diagnosis {
+        cause: Cause::NoReplica,
+        region: None,
+        place: Some(Place::of(&lost.arn)),
+        problem: Some(to.map_or("has no replica".to_owned(), |to| {
+            format!("has no replica in {to}")
+        })),
+        reason: format!("{loss} until {region} returns."),
+        fix: Fix::Text(format!("{fix}, or use --accept-key.")),
+    }
+}
+
+/// Describes a key that awaits its first import, as every key of origin `EXTERNAL` in a template does.
+pub(crate) fn not_imported(lost: &Member<'_>) -> Option<Diagnosis> {
+    let key = lost.key;
+    let is_replica = key.multi_region.is_some() && !lost.is_primary();
+    (key.state == KeyState::PendingImport && key.materials.is_empty() && !is_replica).then(|| {
+        Diagnosis {
+            cause: Cause::NotImported,
+            region: None,
+            place: Some(Place::of(&lost.arn)),
+            problem: Some("has no key material yet".to_owned()),
+            reason: "Imported material is not replicated, so each Region needs its own import."
+                .to_owned(),
+            fix: Fix::Text(
+                "Check a running cluster after the imports, or use --accept-key.".to_owned(),
+            ),
+        }
+    })
+}
+
+/// Returns the reason why a surviving member cannot replace the lost one for anybody.
+pub(crate) fn unusable(lost: &Member<'_>, member: &Member<'_>) -> Option<Diagnosis> {
+    let (state, key, region) = (member.site.state, member.key, member.region());
+    let is_missing = |version: &MaterialVersion| {
+        !state
+            .material(key, &version.id)
+            .is_some_and(MaterialVersion::has_bytes)
+    };
+    let lacks_material = lost.key.materials.iter().any(is_missing);
+    if check_state(state, key).is_ok() && !lacks_material {
+        return None;
+    }
+    let key_state = state.effective_state(key);
+    let for_material = match key.origin {
+        Origin::External => "Import the same key material with ImportKeyMaterial",
+        _ => "Compare the Regions with `keyrum cluster status --check`, or replicate the key again",
+    };
+    let (cause, fix) = match key_state {
+        KeyState::Disabled => (
+            Cause::KeyState,
+            "Enable it with EnableKey, or `Enabled: true` in a template",
+        ),
+        KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => (
+            Cause::KeyState,
+            "Call CancelKeyDeletion, and then EnableKey",
+        ),
+        KeyState::Creating => (Cause::KeyState, "Wait until the replication has finished"),
+        KeyState::Unavailable => (Cause::KeyState, "Connect its custom key store"),
+        KeyState::PendingImport | KeyState::Enabled | KeyState::Updating => {
+            (Cause::MissingMaterial, for_material)
+        }
+    };
+    let material =
+        lacks_material.then(|| format!(", and lacks key material that {} has", lost.region()));
+    Some(Diagnosis {
+        cause,
+        region: Some(region.clone()),
+        place: Some(Place::of(&member.arn)),
+        problem: Some(format!("cannot be used in {region}")),
+        reason: format!(
+            "The {} there is {key_state}{}.",
+            member.noun(),
+            material.unwrap_or_default()
+        ),
+        fix: Fix::Text(format!("{fix}.")),
+    })
+}
+
+/// Describes an alias of the lost member that the surviving one does not have.
+pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -> Diagnosis {
+    let (region, account, id) = (member.region(), member.key.account, member.key.id);
+    let place = |region: &Region| {
+        Some(Place::of(&format!(
+            "arn:{}:kms:{region}:{account}:{alias}",
+            region.partition()
+        )))
+    };
+    match AliasName::new(alias)
+        .ok()
+        .and_then(|name| member.site.state.alias(account, &name))
+    {
+        Some(other) => Diagnosis {
+            cause: Cause::AliasTarget,
+            region: Some(region.clone()),
+            place: place(region),
+            problem: Some(format!("{alias} names another key in {region}")),
+            reason: format!(
+                "Its target there is {}, which has other key material.",
+                other.target.id
+            ),
+            fix: Fix::Text(format!("Point {alias} in {region} to {id}.")),
+        },
+        None => Diagnosis {
+            cause: Cause::AliasMissing,
+            region: Some(region.clone()),
+            place: place(lost.region()),
+            problem: Some(format!("{alias} does not exist in {region}")),
+            reason: format!(
+                "The alias in {} is not replicated with its key.",
+                lost.region()
+            ),
+            fix: Fix::Text(format!("Create {alias} in {region}, with the target {id}.")),
+        },
+    }
+}

@@ -1,0 +1,228 @@
+//! Merges the failures that have the same cause into one finding.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_types::Region;
+
+use crate::report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status};
+use crate::rule::Operations;
+use crate::text::{actions, capitalize, list};
+
+const EXAMPLES_MAX: usize = 3;
+
+/// One cause. Equal diagnoses make one finding.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Diagnosis {
+    pub(crate) cause: Cause,
+    pub(crate) region: Option<Region>,
+    pub(crate) place: Option<Place>,
+    /// What does not work. `None` lists the affected principals and operations.
+    pub(crate) problem: Option<String>,
+    pub(crate) reason: String,
+    pub(crate) fix: Fix,
+}
+
+/// A change. Some changes list a value, such as an ARN, for each failure.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fix {
+    Text(String),
+    /// Add the values to this element of a statement.
+    AddTo(String),
+    /// Allow the affected operations on the values, in this policy.
+    AllowIn(String),
+}
+
+/// A request that fails or is undecided.
+pub(crate) struct Failure<'a> {
+    pub(crate) key_arn: &'a str,
+    pub(crate) principal: String,
+    pub(crate) operations: Operations,
+    pub(crate) example: Option<Example>,
+}
+
+#[derive(Default)]
+struct Affected {
+    /// The finding's position in the report.
+    index: usize,
+    keys: BTreeSet<String>,
+    principals: BTreeSet<String>,
+    operations: Operations,
+    values: BTreeSet<String>,
+    examples: Vec<Example>,
+}
+
+/// The findings of one outage.
+#[derive(Default)]
+pub(crate) struct Findings(BTreeMap<Diagnosis, Affected>);
+
+impl Findings {
+    /// Records a failure with the value that its fix needs, and returns the index of its finding.
+    pub(crate) fn add(
+        &mut self,
+        diagnosis: Diagnosis,
+        value: Option<String>,
+        failure: &Failure<'_>,
+    ) -> usize {
+        let affected = self.affected_by(diagnosis);
+        let is_new = affected.keys.insert(failure.key_arn.to_owned())
+            | affected.principals.insert(failure.principal.clone());
+        if is_new && affected.examples.len() < EXAMPLES_MAX {
+            affected.examples.extend(failure.example.clone());
+        }
+        affected.operations |= failure.operations;
+        affected.values.extend(value);
+        affected.index
+    }
+
+    /// Records a cause that concerns no particular request, and returns the index of its finding.
+    pub(crate) fn add_key(&mut self, diagnosis: Diagnosis, key_arn: &str) -> usize {
+        let affected = self.affected_by(diagnosis);
+        affected.keys.insert(key_arn.to_owned());
+        affected.index
+    }
+
+    fn affected_by(&mut self, diagnosis: Diagnosis) -> &mut Affected {
+        let index = self.0.len();
+        self.0.entry(diagnosis).or_insert_with(|| Affected {
+            index,
+            ..Affected::default()
+        })
+    }
+
+    pub(crate) fn finish(self) -> Vec<Finding> {
+        let mut all = Vec::from_iter(self.0);
+        all.sort_by_key(|(_, affected)| affected.index);
+        all.into_iter()
+            .map(|(diagnosis, affected)| finding(diagnosis, affected))
+            .collect()
+    }
+}
+
+fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
+    let (status, verb) = match diagnosis.cause {
+        Cause::Condition | Cause::UnknownPolicy | Cause::NotImported | Cause::Unreachable => {
+            (Status::Unchecked, "may be unable to")
+        }
+        _ => (Status::Broken, "cannot"),
+    };
+    let operations = Vec::from_iter(
+        affected
+            .operations
+            .iter()
+            .map(|operation| operation.to_string()),
+    );
+    let mut principals = Vec::from_iter(affected.principals);
+    principals.sort_by_key(|name| name.ends_with(":root"));
+    let actions = actions(&operations);
+    let problem = diagnosis.problem.unwrap_or_else(|| {
+        let region = diagnosis
+            .region
+            .as_ref()
+            .map_or("another Region", Region::as_str);
+        let others = (actions.len() > 1).then(|| format!(" (also {})", actions[1..].join(", ")));
+        format!(
+            "{} {verb} {} in {region}{}",
+            list(&principals),
+            actions[0],
+            others.unwrap_or_default()
+        )
+    });
+    let values = Vec::from_iter(affected.values).join(", ");
+    Finding {
+        status,
+        cause: diagnosis.cause,
+        region: diagnosis.region,
+        keys: affected.keys.into_iter().collect(),
+        principals,
+        operations,
+        problem,
+        reason: capitalize(&diagnosis.reason),
+        fix: match diagnosis.fix {
+            Fix::Text(text) => text,
+            Fix::AddTo(element) => format!("Add {values} to {element}."),
+            Fix::AllowIn(policy) => format!(
+                "Allow kms:{} on {values} in {policy}.",
+                actions.join(", kms:")
+            ),
+        },
+        place: diagnosis.place,
+        source: None,
+        examples: affected.examples,
+    }
+}
+
+pub(crate) fn unreachable(region: &Region, problem: String) -> Diagnosis {
+    Diagnosis {
+        cause: Cause::Unreachable,
+        region: Some(region.clone()),
+        place: None,
+        problem: Some(problem),
+        reason: format!("The Region {region} is unreachable."),
+        fix: Fix::Text("Run the check again when it is back.".to_owned()),
+    }
+}
+
+/// Returns the result for a lost Region whose state could not be read.
+pub(crate) fn unreadable_outage(lost: &Region) -> Outage {
+    let diagnosis = unreachable(lost, format!("the keys of {lost} could not be read"));
+    Outage {
+        lost: lost.clone(),
+        summary: String::new(),
+        keys: Vec::new(),
+        findings: vec![finding(diagnosis, Affected::default())],
+    }
+}
+
+impl Report {
+    /// Records that a template has a resource which Keyrum skipped, and which could deny any use. Call
+    /// [`conclude`](Self::conclude) afterwards.
+    pub fn add_skipped_resource(&mut self, description: &str, source: &Source) {
+        let fix = "Confirm that it treats all Regions alike.";
+        self.add_gap(description, fix, source, |key| {
+            !matches!(key.status, Status::Broken | Status::Unused)
+        });
+    }
+
+    /// Records that the loader invented a replica's primary key. Call [`conclude`](Self::conclude) afterwards.
+    pub fn add_assumed_primary(&mut self, key_id: &str, source: &Source) {
+        let reason = "No template defines the primary key, so Keyrum assumed one with the default policy and no alias";
+        let fix = "Add its template with another --seed-file.";
+        self.add_gap(reason, fix, source, |key| key.key_id == key_id);
+    }
+
+    fn add_gap(
+        &mut self,
+        reason: &str,
+        fix: &str,
+        source: &Source,
+        affects: impl Fn(&KeyResult) -> bool,
+    ) {
+        let diagnosis = Diagnosis {
+            cause: Cause::UnknownPolicy,
+            region: None,
+            place: None,
+            problem: Some("depends on a resource that Keyrum does not have".to_owned()),
+            reason: format!("{reason}."),
+            fix: Fix::Text(fix.to_owned()),
+        };
+        for outage in &mut self.outages {
+            let mut affected = Affected::default();
+            for key in outage
+                .keys
+                .iter_mut()
+                .filter(|key| !key.is_accepted && affects(key))
+            {
+                key.findings.push(outage.findings.len());
+                key.survivors.clear();
+                affected.keys.insert(key.arn.clone());
+            }
+            if !affected.keys.is_empty() {
+                let source = Some(source.clone());
+                outage.findings.push(Finding {
+                    source,
+                    ..finding(diagnosis.clone(), affected)
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds the uses of KMS keys that stop working if a Region is lost.
+//!
+//! A *use* is a request that succeeds in the lost Region: a principal, an operation, a key ID or alias, and the values of
+//! condition keys. It *survives* if the same request succeeds in one other Region. [`check`] reads a copy of each Region's
+//! state, and does no I/O. For each key and each principal, it takes these steps:
+//!
+//! 1. `side` collects the *rules*, which are the statements and grants that concern both, in each Region with the key.
+//! 2. `derive` builds requests, the *probes*, from the values that those rules name.
+//! 3. `compare` passes each probe to the server's authorizer, once per Region.
+//! 4. `key_check` adds the key state, the material and the aliases, and finds the uses that survive nowhere.
+//! 5. `diagnose` names their causes, and `findings` merges equal causes.
+//!
+//! Invariants:
+//! - Only `permit_key` and `check_state` say whether a request succeeds. This crate reads rules only to choose requests
+//!   and to word causes.
+//! - Where the probes may miss a difference between the Regions, the result is *unchecked*, never ok.
+
+mod compare;
+mod derive;
+mod diagnose;
+mod findings;
+mod key_check;
+mod probe;
+mod recorded;
+mod report;
+mod rule;
+mod selection;
+mod side;
+mod site;
+mod text;
+mod values;
+
+use std::collections::BTreeSet;
+
+use keyrum_state::State;
+use keyrum_types::{Region, UnixMillis};
+
+pub use probe::Probe;
+pub use recorded::RecordedCalls;
+pub use report::{
+    Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status, Unreachable,
+};
+pub use selection::{CheckError, Request};
+
+use key_check::OutageCheck;
+use selection::Selection;
+use site::Site;
+
+/// What the check knows about a cluster.
+pub struct Cluster {
+    /// All Regions, in the order of the report.
+    pub regions: Vec<Region>,
+    /// The state of each Region that could be read.
+    pub states: Vec<State>,
+    /// The Regions that serve no requests now. No use survives in them, even if their state could be read.
+    pub unreachable: Vec<Unreachable>,
+    /// The calls that have succeeded.
+    pub calls: RecordedCalls,
+    /// The system time at which requests are evaluated.
+    pub now: UnixMillis,
+}
+
+/// Checks the loss of each Region that `request` selects.
+pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError> {
+    let lost_regions = request.lost_regions(&cluster.regions)?;
+    let ids = rule::Interner::default();
+    let sites = Vec::from_iter(
+        cluster
+            .states
+            .iter()
+            .map(|state| Site::new(state, cluster.now, &ids)),
+    );
+    let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);
+    let selection = Selection::resolve(request, &sites, &cluster.calls)
+        .map_err(|error| error.mentioning(&cluster.unreachable))?;
+    let (mut outages, mut notes, mut missed) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    for lost in lost_regions {
+        let Some(site) = site_of(lost) else {
+            missed.insert(lost);
+            outages.push(findings::unreadable_outage(lost));
+            continue;
+        };
+        let is_target = |region: &&Region| {
+            *region != lost && request.to.as_ref().is_none_or(|to| to == *region)
+        };
+        let is_down = |region: &&Region| {
+            cluster
+                .unreachable
+                .iter()
+                .any(|down| down.region == **region)
+        };
+        let (down, up): (Vec<_>, Vec<_>) =
+            cluster.regions.iter().filter(is_target).partition(is_down);
+        missed.extend(down.iter().copied());
+        let outage = OutageCheck {
+            lost: site,
+            survivors: up.into_iter().filter_map(site_of).collect(),
+            unreachable: down,
+            to: request.to.as_ref(),
+            selection: &selection,
+            calls: &cluster.calls,
+        };
+        outages.push(outage.run(&mut notes));
+        notes.extend(site.unevaluated_policies_note());
+    }
+    if missed.is_empty() {
+        request.require_results(&outages)?;
+    }
+    notes.extend(cluster.calls.gap.clone());
+    let mut report = Report {
+        result: Status::Ok,
+        regions: cluster.regions.clone(),
+        unreachable: Vec::from_iter(
+            cluster
+                .unreachable
+                .iter()
+                .filter(|down| missed.contains(&down.region))
+                .cloned(),
+        ),
+        outages,
+        notes: notes.into_iter().collect(),
+        text: String::new(),
+    };
+    report.conclude();
+    Ok(report)
+}

@@ -1,0 +1,107 @@
+//! The parts of a request that its sender chooses, and how they change in a failover.
+
+use std::collections::BTreeMap;
+
+use keyrum_authz::ConditionValues;
+use keyrum_state::{RequestConditions, SOURCE_ACCOUNT, encryption_context_values};
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+
+/// A request, apart from its principal, operation and key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Probe {
+    /// The alias by which the request names the key.
+    pub alias: Option<String>,
+    /// The AWS service through which the principal calls, such as `s3`.
+    pub via_service: Option<String>,
+    /// The resource for which a service calls.
+    pub source_arn: Option<String>,
+    /// The encryption context.
+    pub encryption_context: BTreeMap<String, String>,
+    /// The values of other condition keys, by lowercase name.
+    pub conditions: BTreeMap<String, String>,
+}
+
+/// One value of a probe.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Field {
+    Alias,
+    Via,
+    SourceArn,
+    Context(String),
+    /// A condition key that keeps its value in a failover, such as the signing algorithm.
+    Portable(String),
+    /// A condition key whose value after a failover is unknown, such as the VPC endpoint.
+    Local(String),
+}
+
+impl Probe {
+    pub(crate) fn set(&mut self, field: &Field, value: &str) {
+        let value = value.to_owned();
+        match field {
+            Field::Alias => self.alias.replace(value),
+            Field::Via => self.via_service.replace(value),
+            Field::SourceArn => self.source_arn.replace(value),
+            Field::Context(name) => self.encryption_context.insert(name.clone(), value),
+            Field::Portable(name) | Field::Local(name) => {
+                self.conditions.insert(name.clone(), value)
+            }
+        };
+    }
+
+    /// Returns whether some request has these values. A source account can be chosen only for an ARN without one.
+    pub(crate) fn is_possible(&self) -> bool {
+        let account = self
+            .source_arn
+            .as_deref()
+            .and_then(|arn| arn.split(':').nth(4));
+        (account == Some("") || !self.conditions.contains_key(SOURCE_ACCOUNT))
+            && self
+                .encryption_context
+                .values()
+                .all(|value| !value.is_empty())
+    }
+
+    /// Returns the request after a failover. An AWS service then acts for a resource of the new Region, and writes that
+    /// resource's ARN into the encryption context. An application's context stays, because its ciphertexts need it.
+    pub(crate) fn moved(&self, from: &Region, to: &Region, is_service: bool) -> Self {
+        let mut moved = self.clone();
+        if is_service || self.via_service.is_some() {
+            let values = moved
+                .encryption_context
+                .values_mut()
+                .chain(&mut moved.source_arn);
+            for arn in values.filter(|value| value.starts_with("arn:")) {
+                *arn = translate(arn, from, to);
+            }
+        }
+        moved
+    }
+}
+
+/// Replaces the Region in an ARN, or in the name of a service.
+pub(crate) fn translate(text: &str, from: &Region, to: &Region) -> String {
+    let mark = if text.starts_with("arn:") { ':' } else { '.' };
+    text.replacen(
+        &format!("{mark}{from}{mark}"),
+        &format!("{mark}{to}{mark}"),
+        1,
+    )
+}
+
+impl RequestConditions for Probe {
+    fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
+        let value = match key {
+            "kms:requestalias" => self.alias.as_ref(),
+            key => self.conditions.get(key),
+        };
+        match value {
+            Some(value) => Some(ConditionValues::One(value.into())),
+            None => encryption_context_values(key, &self.encryption_context),
+        }
+    }
+
+    fn encryption_context(&self) -> Option<&BTreeMap<String, String>> {
+        Some(&self.encryption_context)
+    }
+}

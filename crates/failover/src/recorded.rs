@@ -1,0 +1,89 @@
+//! The distinct cryptographic calls that have succeeded on a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_server::decision::CallDecision;
+use keyrum_types::{GrantOperation, PrincipalName};
+
+use crate::probe::Probe;
+use crate::rule::Operations;
+
+/// One principal's requests for one key, each with the operations that used it.
+pub(crate) type Calls = BTreeMap<Probe, Operations>;
+
+/// The calls that the check repeats in addition to the requests that it derives.
+#[derive(Default)]
+pub struct RecordedCalls {
+    /// The calls by key ARN and by caller. A role stands for its sessions.
+    by_key: BTreeMap<String, BTreeMap<String, Calls>>,
+    /// The ARNs of the callers that are not declared users or roles, by key ARN.
+    others: BTreeMap<String, BTreeSet<String>>,
+    /// A sentence that says which calls are missing.
+    pub gap: Option<String>,
+}
+
+impl RecordedCalls {
+    /// Adds a successful call, if it is cryptographic. `key` is the key as the request names it.
+    pub fn add(
+        &mut self,
+        operation: &str,
+        key: Option<&str>,
+        context: BTreeMap<String, String>,
+        decision: &CallDecision,
+    ) {
+        // The record lacks the destination's encryption context.
+        let action = if operation == "ReEncrypt" {
+            "ReEncryptFrom"
+        } else {
+            operation
+        };
+        let operation =
+            GrantOperation::from_name(action).filter(|action| Operations::all().has(*action));
+        let (Some(operation), Some(key_arn)) = (operation, &decision.key_arn) else {
+            return;
+        };
+        let probe = Probe {
+            alias: key.and_then(|key| Some(key[key.find("alias/")?..].to_owned())),
+            via_service: (decision.via_service.as_deref())
+                .and_then(|name| Some(name.split_once('.')?.0.to_owned())),
+            source_arn: decision.source_arn.clone(),
+            encryption_context: context,
+            conditions: BTreeMap::new(),
+        };
+        let caller = decision
+            .undeclared_role
+            .as_ref()
+            .unwrap_or(&decision.principal);
+        if decision.undeclared_role.is_some() || !caller.contains('/') {
+            self.others
+                .entry(key_arn.clone())
+                .or_default()
+                .insert(caller.clone());
+        }
+        let calls = self
+            .by_key
+            .entry(key_arn.clone())
+            .or_default()
+            .entry(short_name(caller))
+            .or_default();
+        *calls.entry(probe).or_default() |= Operations::from_iter([operation]);
+    }
+
+    pub(crate) fn of(&self, key_arn: &str, principal: &str) -> Option<&Calls> {
+        self.by_key.get(key_arn)?.get(&short_name(principal))
+    }
+
+    /// Returns the root users, services and undeclared roles that have used a key.
+    pub(crate) fn other_callers(&self, key_arn: &str) -> impl Iterator<Item = String> {
+        self.others.get(key_arn).into_iter().flatten().cloned()
+    }
+}
+
+/// Returns a principal's name without a path or a session.
+fn short_name(principal: &str) -> String {
+    match principal.parse() {
+        Ok(PrincipalName::Session(role, _)) => PrincipalName::Role(role).to_string(),
+        Ok(name) => name.to_string(),
+        Err(_) => principal.to_owned(),
+    }
+}

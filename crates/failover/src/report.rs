@@ -1,0 +1,194 @@
+//! The result of a check, which is also the JSON of `--json` and of the control API.
+
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+
+use crate::probe::Probe;
+
+/// The result of a check.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Report {
+    /// `Ok`, `Broken` or `Unchecked`.
+    pub result: Status,
+    /// All Regions of the cluster.
+    pub regions: Vec<Region>,
+    /// The Regions that the check needed, but could not use.
+    pub unreachable: Vec<Unreachable>,
+    /// One entry for each Region whose loss was checked.
+    pub outages: Vec<Outage>,
+    /// Facts that are not findings.
+    pub notes: Vec<String>,
+    /// The report as the command prints it.
+    pub text: String,
+}
+
+/// The verdict on a key, a finding or a whole check, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Status {
+    /// A use works in no surviving Region.
+    Broken,
+    /// No use is known to break, but some could not be decided.
+    Unchecked,
+    /// Only uses that the request accepts are broken or unchecked.
+    Accepted,
+    /// Every use works in a surviving Region.
+    Ok,
+    /// No selected principal can use the key before the outage.
+    Unused,
+}
+
+/// A Region that serves no requests.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Unreachable {
+    /// The Region's name.
+    pub region: Region,
+    /// The cause, and the next step.
+    pub error: String,
+}
+
+/// The consequences of losing one Region.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Outage {
+    /// The lost Region.
+    pub lost: Region,
+    /// The result in one sentence.
+    pub summary: String,
+    /// The selected keys of that Region, worst first.
+    pub keys: Vec<KeyResult>,
+    /// One finding for each cause.
+    pub findings: Vec<Finding>,
+}
+
+/// What happens to one key of the lost Region.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct KeyResult {
+    /// The ARN in the lost Region.
+    pub arn: String,
+    /// The ID, which replicas share.
+    pub key_id: String,
+    /// The owner's account ID.
+    pub account: String,
+    /// The first alias, or else the logical ID in a template, or else the key ID.
+    pub name: String,
+    /// The worst verdict on any use.
+    pub status: Status,
+    /// The verdict in a few words.
+    pub summary: String,
+    /// The Regions in which all uses work. An ok key has none if its uses need different Regions.
+    pub survivors: Vec<Region>,
+    /// Indexes into [`Outage::findings`].
+    pub findings: Vec<usize>,
+    /// Whether the request accepts every finding about this key.
+    #[serde(skip)]
+    pub(crate) is_accepted: bool,
+}
+
+/// One cause, with everything that it affects.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Finding {
+    /// `Broken` or `Unchecked`.
+    pub status: Status,
+    /// The kind of cause.
+    pub cause: Cause,
+    /// The surviving Region that comes closest to serving the uses, if any has the key.
+    pub region: Option<Region>,
+    /// The ARNs of the affected keys in the lost Region.
+    pub keys: Vec<String>,
+    /// The affected principals, as they call the surviving Region.
+    pub principals: Vec<String>,
+    /// The affected policy actions, without `kms:`.
+    pub operations: Vec<String>,
+    /// What does not work.
+    pub problem: String,
+    /// Why it does not.
+    pub reason: String,
+    /// The change that removes the cause.
+    pub fix: String,
+    /// The resource or statement that `reason` is about.
+    pub place: Option<Place>,
+    /// The template line of `place`, if the check has loaded the template.
+    pub source: Option<Source>,
+    /// A few requests that fail in `region`.
+    pub examples: Vec<Example>,
+}
+
+/// The kind of a finding's cause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// No surviving Region has the key.
+    NoReplica,
+    /// The surviving key's state does not allow its use.
+    KeyState,
+    /// The surviving key lacks a version of the key material.
+    MissingMaterial,
+    /// The surviving Region lacks an alias.
+    AliasMissing,
+    /// An alias names another key there.
+    AliasTarget,
+    /// A user, role or policy has not reached the surviving Region.
+    IdentityMissing,
+    /// An identity policy denies the use, or none allows it.
+    IdentityPolicy,
+    /// A permissions boundary does not allow the use.
+    Boundary,
+    /// The surviving key's policy does not allow the use.
+    KeyPolicy,
+    /// The surviving key lacks a grant.
+    Grant,
+    /// The keys differ in a tag that a policy tests.
+    Tag,
+    /// The result depends on a condition that the check cannot decide.
+    Condition,
+    /// The result depends on a policy that Keyrum does not have.
+    UnknownPolicy,
+    /// The key's material has never been imported, so its uses are unknown.
+    NotImported,
+    /// The result depends on an unreachable Region.
+    Unreachable,
+}
+
+/// A resource, or a statement of one of its policies.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Place {
+    /// The ARN of a key, alias, user, role, group or managed policy.
+    pub arn: String,
+    /// The name of an inline policy.
+    pub policy: Option<String>,
+    /// The statement's position, from 1.
+    pub statement: Option<usize>,
+}
+
+impl Place {
+    pub(crate) fn of(arn: &str) -> Self {
+        Self {
+            arn: arn.to_owned(),
+            policy: None,
+            statement: None,
+        }
+    }
+}
+
+/// A line of a template.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Source {
+    /// The template's path.
+    pub file: String,
+    /// The line number, from 1.
+    pub line: u64,
+}
+
+/// A request to the surviving Region.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Example {
+    /// The caller's ARN, or a service principal.
+    pub principal: String,
+    /// The policy action, without `kms:`.
+    pub operation: String,
+    /// The key's ID. The request names the key by the probe's alias, if it has one.
+    pub key_id: String,
+    /// The other parts of the request.
+    #[serde(flatten)]
+    pub probe: Probe,
+}

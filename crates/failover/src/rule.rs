@@ -1,0 +1,327 @@
+//! Presents policy statements and grants in one form, the *rule*, with the values that their conditions name.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::ops::{BitAnd, BitOrAssign, Sub};
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use keyrum_authz::{PolicyKind, Statement};
+use keyrum_state::{Grant, StoredPolicy};
+use keyrum_types::GrantOperation;
+use serde_json::Value;
+
+use crate::report::Place;
+
+/// A set of policy actions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Operations(u32);
+
+impl Operations {
+    /// Returns the cryptographic actions, and GetPublicKey.
+    pub(crate) fn all() -> Self {
+        use GrantOperation::{CreateGrant, DescribeKey, RetireGrant};
+        Self::from_iter(GrantOperation::ALL.iter().copied())
+            - Self::from_iter([CreateGrant, DescribeKey, RetireGrant])
+    }
+
+    pub(crate) fn has(self, operation: GrantOperation) -> bool {
+        self.0 & (1 << operation as u32) != 0
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = GrantOperation> {
+        GrantOperation::ALL
+            .iter()
+            .copied()
+            .filter(move |operation| self.has(*operation))
+    }
+
+    /// Returns the first action of a set that is not empty.
+    pub(crate) fn first(self) -> GrantOperation {
+        GrantOperation::ALL[self.0.trailing_zeros() as usize]
+    }
+}
+
+impl FromIterator<GrantOperation> for Operations {
+    fn from_iter<I: IntoIterator<Item = GrantOperation>>(operations: I) -> Self {
+        Self(
+            operations
+                .into_iter()
+                .fold(0, |bits, operation| bits | (1 << operation as u32)),
+        )
+    }
+}
+
+impl BitAnd for Operations {
+    type Output = Self;
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}
+
+impl BitOrAssign for Operations {
+    fn bitor_assign(&mut self, other: Self) {
+        self.0 |= other.0;
+    }
+}
+
+impl Sub for Operations {
+    type Output = Self;
+    fn sub(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+}
+
+/// Gives equal texts equal numbers.
+#[derive(Default)]
+pub(crate) struct Interner(RefCell<HashMap<String, usize>>);
+
+impl Interner {
+    pub(crate) fn id(&self, text: String) -> usize {
+        let mut ids = self.0.borrow_mut();
+        let next = ids.len();
+        *ids.entry(text).or_insert(next)
+    }
+}
+
+/// The part of authorization to which a rule belongs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Layer {
+    /// The key policy and the grants.
+    Key,
+    Identity,
+    Boundary,
+}
+
+/// One condition of a statement, or one constraint of a grant.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Test {
+    pub(crate) operator: String,
+    /// The condition key as written.
+    pub(crate) name: String,
+    /// The condition key in lowercase.
+    pub(crate) key: String,
+    pub(crate) values: Vec<String>,
+}
+
+impl Test {
+    fn new(operator: &str, name: &str, values: Vec<String>) -> Self {
+        Self {
+            operator: operator.to_owned(),
+            name: name.to_owned(),
+            key: name.to_ascii_lowercase(),
+            values,
+        }
+    }
+
+    /// Returns whether the operator's name contains a lowercase word, such as `not`.
+    pub(crate) fn is(&self, word: &str) -> bool {
+        let mut windows = self.operator.as_bytes().windows(word.len());
+        windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
+    }
+
+    pub(crate) fn has_wildcards(&self) -> bool {
+        self.is("like") || self.is("arn")
+    }
+}
+
+pub(crate) enum Body {
+    Statement(Box<Statement>),
+    Grant(Arc<Grant>),
+}
+
+/// A statement or a grant that covers a cryptographic action.
+pub(crate) struct Rule {
+    pub(crate) body: Body,
+    pub(crate) layer: Layer,
+    pub(crate) is_deny: bool,
+    pub(crate) operations: Operations,
+    pub(crate) tests: Vec<Test>,
+    /// The entries of `Resource`, or `None` if there is no such element.
+    pub(crate) resources: Option<Vec<String>>,
+    /// The lowercase condition keys that the statement uses as policy variables.
+    pub(crate) variables: Vec<String>,
+    pub(crate) has_variable_resource: bool,
+    /// Equal for rules that have the same effect on the principals and resources that they cover.
+    pub(crate) meaning: usize,
+    pub(crate) place: Place,
+    /// The rule's name in a sentence, such as `statement 2 of the key policy in eu-west-1`.
+    pub(crate) title: String,
+}
+
+impl Rule {
+    /// Returns the rules of the policy at `place`, whose name in a sentence is `title`.
+    pub(crate) fn of_policy(
+        policy: &StoredPolicy,
+        layer: Layer,
+        place: &Place,
+        title: &str,
+        ids: &Interner,
+    ) -> Vec<Rc<Self>> {
+        static ACTIONS: LazyLock<Vec<(GrantOperation, String)>> = LazyLock::new(|| {
+            let with_action =
+                |operation| (operation, format!("kms:{operation}").to_ascii_lowercase());
+            Operations::all().iter().map(with_action).collect()
+        });
+        let parsed = policy.parsed(match layer {
+            Layer::Key => PolicyKind::Key,
+            Layer::Identity => PolicyKind::Identity,
+            Layer::Boundary => PolicyKind::Boundary,
+        });
+        let document: Value = serde_json::from_str(policy.text()).unwrap_or_default();
+        let mut rules = Vec::new();
+        for (index, statement) in parsed
+            .iter()
+            .flat_map(|policy| policy.statements())
+            .enumerate()
+        {
+            let covered = ACTIONS
+                .iter()
+                .filter(|(_, action)| statement.covers_action(action));
+            let operations = Operations::from_iter(covered.map(|(operation, _)| *operation));
+            if operations.is_empty() {
+                continue;
+            }
+            let json = items(&document["Statement"])
+                .get(index)
+                .unwrap_or(&Value::Null);
+            let (conditions, is_deny) = (json["Condition"].to_string(), statement.is_deny());
+            let resources = format!("{}{}", json["Resource"], json["NotResource"]);
+            let sid = json["Sid"].as_str().filter(|sid| !sid.is_empty());
+            let sid = sid.map(|sid| format!(" ({sid})")).unwrap_or_default();
+            rules.push(Rc::new(Self {
+                body: Body::Statement(Box::new(statement.clone())),
+                layer,
+                is_deny,
+                operations,
+                tests: tests_of(json),
+                resources: json.get("Resource").map(texts),
+                variables: variables_in(&conditions)
+                    .chain(variables_in(&resources))
+                    .collect(),
+                has_variable_resource: resources.contains("${"),
+                meaning: ids.id(format!(
+                    "{layer:?} {is_deny} {operations:?} {} {conditions}",
+                    document["Version"]
+                )),
+                place: Place {
+                    statement: Some(index + 1),
+                    ..place.clone()
+                },
+                title: format!("statement {}{sid} of {title}", index + 1),
+            }));
+        }
+        rules
+    }
+
+    pub(crate) fn of_grant(grant: &Arc<Grant>, key_arn: &str, ids: &Interner) -> Option<Rc<Self>> {
+        let constraints = &grant.terms.constraints;
+        let operations =
+            Operations::from_iter(grant.terms.operations.iter().copied()) & Operations::all();
+        let equals =
+            |name: &str, value: &String| Test::new("StringEquals", name, vec![value.clone()]);
+        let pairs = constraints
+            .context_equals
+            .iter()
+            .chain(&constraints.context_subset)
+            .flatten();
+        let mut tests = Vec::from_iter(
+            pairs.map(|(name, value)| equals(&format!("kms:EncryptionContext:{name}"), value)),
+        );
+        tests.extend(
+            constraints
+                .source_arn
+                .iter()
+                .map(|arn| equals("aws:SourceArn", arn)),
+        );
+        tests.extend(constraints.context_equals.iter().map(|context| {
+            Test::new(
+                "ForAllValues:StringEquals",
+                "kms:EncryptionContextKeys",
+                context.keys().cloned().collect(),
+            )
+        }));
+        let rule = Self {
+            body: Body::Grant(grant.clone()),
+            layer: Layer::Key,
+            is_deny: false,
+            operations,
+            tests,
+            resources: None,
+            variables: Vec::new(),
+            has_variable_resource: false,
+            meaning: ids.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
+            place: Place::of(key_arn),
+            title: match &grant.terms.name {
+                Some(name) => format!("the grant {name} ({:.8})", grant.id.to_string()),
+                None => format!("the grant {}", grant.id),
+            },
+        };
+        (!operations.is_empty()).then(|| Rc::new(rule))
+    }
+
+    pub(crate) fn statement(&self) -> Option<&Statement> {
+        match &self.body {
+            Body::Statement(statement) => Some(statement),
+            Body::Grant(_) => None,
+        }
+    }
+
+    pub(crate) fn may_cover(&self, key_arn: &str) -> bool {
+        self.statement()
+            .is_none_or(|statement| statement.may_cover_resource(key_arn))
+    }
+
+    /// Returns the lowercase condition keys on which the rule depends.
+    pub(crate) fn condition_keys(&self) -> impl Iterator<Item = &str> {
+        self.tests
+            .iter()
+            .map(|test| &test.key)
+            .chain(&self.variables)
+            .map(String::as_str)
+    }
+}
+
+fn tests_of(statement: &Value) -> Vec<Test> {
+    // The authorizer's parser accepts a few documents that `serde_json` rejects. An unknown key makes them unchecked.
+    if statement.is_null() {
+        return vec![Test::new(
+            "NumericEquals",
+            "an unreadable condition",
+            Vec::new(),
+        )];
+    }
+    let operators = statement["Condition"].as_object().into_iter().flatten();
+    let tests = operators.flat_map(|(operator, keys)| {
+        let keys = keys.as_object().into_iter().flatten();
+        keys.map(move |(name, values)| Test::new(operator, name, texts(values)))
+    });
+    tests.collect()
+}
+
+fn items(value: &Value) -> &[Value] {
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn texts(value: &Value) -> Vec<String> {
+    let text = |item: &Value| {
+        item.as_str()
+            .map_or_else(|| item.to_string(), str::to_owned)
+    };
+    items(value).iter().map(text).collect()
+}
+
+/// Returns the lowercase names of the policy variables in a text.
+pub(crate) fn variables_in(text: &str) -> impl Iterator<Item = String> {
+    let names = text
+        .split("${")
+        .skip(1)
+        .filter_map(|rest| rest.split(['}', ',']).next());
+    names.map(|name| name.trim().to_ascii_lowercase())
+}

@@ -1,0 +1,324 @@
+//! What the user asks to check, and the keys and principals that its selectors match.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_authz::matches_wildcards;
+use keyrum_state::{Key, KeyRef};
+use keyrum_types::{PrincipalError, PrincipalName, Region, alias_arn, key_arn, similar_names};
+use serde::{Deserialize, Serialize};
+
+use crate::recorded::RecordedCalls;
+use crate::report::{Outage, Status, Unreachable};
+use crate::rule::Operations;
+use crate::side::Member;
+use crate::site::Site;
+use crate::text::list;
+
+/// The body of `POST /_keyrum/failover/check`. A selector can have the wildcards `*` and `?`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Request {
+    /// The Region to lose. By default, each in turn.
+    pub lose: Option<Region>,
+    /// The Region in which uses must survive. By default, any.
+    pub to: Option<Region>,
+    /// The keys to check, with their replicas. By default, all.
+    pub keys: Vec<String>,
+    /// The principals to check. By default, all.
+    pub principals: Vec<String>,
+    /// The operations to check. By default, all cryptographic ones.
+    pub operations: Vec<String>,
+    /// The keys that may break.
+    pub accept_keys: Vec<String>,
+    /// The principals whose uses may break.
+    pub accept_principals: Vec<String>,
+    /// The role that takes over from each of these roles.
+    pub standby: BTreeMap<String, String>,
+}
+
+/// The reason why nothing was checked.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    /// The request is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// There is no key to check.
+    #[error("{0}")]
+    NoKeys(String),
+}
+
+impl CheckError {
+    /// Adds that a selector might match something in an unreachable Region.
+    pub(crate) fn mentioning(self, unreachable: &[Unreachable]) -> Self {
+        match unreachable {
+            [] => self,
+            _ => Self::Invalid(format!(
+                "{self} (unreachable: {})",
+                list(unreachable.iter().map(|down| &down.region))
+            )),
+        }
+    }
+}
+
+fn invalid(error: impl ToString) -> CheckError {
+    CheckError::Invalid(error.to_string())
+}
+
+impl Request {
+    pub(crate) fn lost_regions<'r>(
+        &self,
+        regions: &'r [Region],
+    ) -> Result<Vec<&'r Region>, CheckError> {
+        if let Some(unknown) = self
+            .lose
+            .iter()
+            .chain(&self.to)
+            .find(|region| !regions.contains(region))
+        {
+            let known = Vec::from_iter(regions.iter().map(Region::as_str)).join(", ");
+            return Err(invalid(format!(
+                "the deployment has no Region {unknown}; choose from {known}"
+            )));
+        }
+        let is_lost = |region: &&Region| {
+            self.to.as_ref() != Some(*region)
+                && self.lose.as_ref().is_none_or(|lose| lose == *region)
+        };
+        let lost = Vec::from_iter(regions.iter().filter(is_lost));
+        if lost.is_empty() {
+            return Err(invalid(
+                "a Region cannot fail over to itself; choose another Region for --to",
+            ));
+        }
+        Ok(lost)
+    }
+
+    /// Rejects a check that would pass only because it has looked at nothing.
+    pub(crate) fn require_results(&self, outages: &[Outage]) -> Result<(), CheckError> {
+        let mut keys = outages.iter().flat_map(|outage| &outage.keys).peekable();
+        let regions = list(outages.iter().map(|outage| &outage.lost));
+        match keys.peek() {
+            None if self.keys.is_empty() => Err(CheckError::NoKeys(format!(
+                "there are no keys to check in {regions}; create keys first, or name a template that has some with --seed-file"
+            ))),
+            None => Err(invalid(format!("none of the selected keys is in {regions}; select other keys or another Region"))),
+            Some(_) if self.principals.is_empty() && self.operations.is_empty() => Ok(()),
+            Some(_) => keys.find(|key| key.status != Status::Unused).map(drop).ok_or_else(|| {
+                invalid(format!("the selected principals and operations match no use of a key in {regions}; select others"))
+            }),
+        }
+    }
+}
+
+/// A request whose selectors are resolved. Principals are ARNs or service names.
+pub(crate) struct Selection {
+    /// Empty for all keys.
+    keys: BTreeSet<KeyRef>,
+    /// Empty for all principals.
+    principals: BTreeSet<String>,
+    pub(crate) operations: Operations,
+    accepted_keys: BTreeSet<KeyRef>,
+    accepted_principals: BTreeSet<String>,
+    standby: BTreeMap<String, String>,
+    /// Whether the request names the lost Region, and so the direction of `standby`.
+    has_direction: bool,
+}
+
+impl Selection {
+    pub(crate) fn resolve(
+        request: &Request,
+        sites: &[Site<'_>],
+        calls: &RecordedCalls,
+    ) -> Result<Self, CheckError> {
+        let known = std::cell::LazyCell::new(|| known_principals(sites, calls));
+        let principals = |selector: &str| select_principals(selector, &known, sites);
+        let keys = |selector: &str| select_keys(selector, sites);
+        let one = |selector: &str| {
+            let mut found = principals(selector)?;
+            found.retain(|name| !name.contains(":assumed-role/"));
+            match &found[..] {
+                [only] if only.contains('/') => Ok(only.clone()),
+                _ => Err(invalid(format!(
+                    "a standby mapping needs one role or user, but {selector:?} matches {}",
+                    list(&found)
+                ))),
+            }
+        };
+        let mut standby = BTreeMap::new();
+        for (role, other) in &request.standby {
+            if standby.insert(one(role)?, one(other)?).is_some() {
+                return Err(invalid(format!(
+                    "{role} has two standby roles; check one at a time, with --to"
+                )));
+            }
+        }
+        let operations = Operations::from_iter(select_all(&request.operations, select_operations)?);
+        Ok(Self {
+            keys: select_all(&request.keys, keys)?,
+            principals: select_all(&request.principals, principals)?,
+            operations: if operations.is_empty() {
+                Operations::all()
+            } else {
+                operations
+            },
+            accepted_keys: select_all(&request.accept_keys, keys)?,
+            accepted_principals: select_all(&request.accept_principals, principals)?,
+            standby,
+            has_direction: request.lose.is_some(),
+        })
+    }
+
+    pub(crate) fn has_key(&self, key: &Key) -> bool {
+        self.keys.is_empty() || self.keys.contains(&key.reference())
+    }
+
+    pub(crate) fn has_principal(&self, name: &str) -> bool {
+        self.principals.is_empty() || self.principals.contains(name)
+    }
+
+    pub(crate) fn accepts_key(&self, key: &Key) -> bool {
+        self.accepted_keys.contains(&key.reference())
+    }
+
+    pub(crate) fn accepts(&self, key: &Key, principal: &str) -> bool {
+        self.accepts_key(key) || self.accepted_principals.contains(principal)
+    }
+
+    /// Returns the principals that can make a principal's requests in a surviving Region, the expected one first.
+    ///
+    /// A standby role replaces its role. If a standby Region is lost instead, the work returns to the original role.
+    pub(crate) fn successors<'a>(
+        &'a self,
+        name: &'a String,
+        has_primary: bool,
+    ) -> impl Iterator<Item = &'a String> {
+        let standby = self.standby.get(name);
+        let stays = standby.is_none() || has_primary && !self.has_direction;
+        let originals = self
+            .standby
+            .iter()
+            .filter(move |(_, standby)| stays && *standby == name);
+        originals
+            .map(|(role, _)| role)
+            .chain(stays.then_some(name))
+            .chain(standby)
+    }
+}
+
+fn select_all<T: Ord>(
+    selectors: &[String],
+    select: impl Fn(&str) -> Result<Vec<T>, CheckError>,
+) -> Result<BTreeSet<T>, CheckError> {
+    let mut all = BTreeSet::new();
+    for selector in selectors {
+        all.extend(select(selector)?);
+    }
+    Ok(all)
+}
+
+fn select_operations(selector: &str) -> Result<Vec<keyrum_types::GrantOperation>, CheckError> {
+    let pattern = selector.to_ascii_lowercase().replace('-', "");
+    let pattern = match pattern.trim_start_matches("kms:") {
+        "reencrypt" => "reencrypt*",
+        pattern => pattern,
+    };
+    let found =
+        Vec::from_iter(Operations::all().iter().filter(|operation| {
+            matches_wildcards(pattern, &operation.name().to_ascii_lowercase())
+        }));
+    if found.is_empty() {
+        return Err(invalid(format!(
+            "{selector:?} matches no cryptographic operation; use a name such as Decrypt or Sign"
+        )));
+    }
+    Ok(found)
+}
+
+fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckError> {
+    let (mut found, mut all_aliases) = (Vec::new(), BTreeSet::new());
+    for site in sites {
+        let (state, region) = (site.state, site.region());
+        let by_logical_id = state
+            .stacks()
+            .key(selector, None)
+            .map_err(invalid)?
+            .and_then(|resource| resource.key_id());
+        for key in state.all_keys() {
+            let mut names = vec![key.id.to_string(), key_arn(region, key.account, key.id)];
+            for (alias, _) in state.aliases_of(key.reference(), None) {
+                names.extend([
+                    alias.as_str().to_owned(),
+                    alias_arn(region, key.account, alias),
+                ]);
+                all_aliases.insert(alias.as_str());
+            }
+            if by_logical_id == Some(key.id)
+                || names.iter().any(|name| matches_wildcards(selector, name))
+            {
+                found.push(key.reference());
+            }
+        }
+    }
+    if found.is_empty() {
+        let alias = format!("alias/{}", selector.trim_start_matches("alias/"));
+        let hint = match &similar_names(&alias, all_aliases)[..] {
+            [] => "use a key ID, an ARN, alias/NAME or a logical ID".to_owned(),
+            similar => format!("did you mean {}?", similar.join(" or ")),
+        };
+        return Err(invalid(format!("{selector:?} matches no key; {hint}")));
+    }
+    Ok(found)
+}
+
+fn known_principals(sites: &[Site<'_>], calls: &RecordedCalls) -> Vec<String> {
+    let mut known = BTreeSet::new();
+    for site in sites {
+        known.extend(site.state.principal_arns());
+        for member in site.state.all_keys().map(|key| Member::new(site, key)) {
+            known.extend(member.principals(|_| true));
+            known.extend(calls.other_callers(&member.arn));
+        }
+    }
+    known.into_iter().collect()
+}
+
+fn select_principals(
+    selector: &str,
+    known: &[String],
+    sites: &[Site<'_>],
+) -> Result<Vec<String>, CheckError> {
+    let mut name = selector.parse::<PrincipalName>().ok();
+    if let Some(site) = sites.first() {
+        name = name
+            .map(|name| site.state.stacks().expand(name, known))
+            .transpose()
+            .map_err(invalid)?;
+    }
+    let is_selected = |principal: &&String| {
+        let short = principal
+            .parse::<PrincipalName>()
+            .map_or_else(|_| (*principal).clone(), |name| name.to_string());
+        let forms = [
+            Some(principal.as_str()),
+            Some(&short),
+            short.rsplit(':').next(),
+            short.split('/').nth(1),
+        ];
+        name.as_ref().is_some_and(|name| name.matches(principal))
+            || forms
+                .into_iter()
+                .flatten()
+                .any(|form| matches_wildcards(selector, form))
+    };
+    let found = Vec::from_iter(known.iter().filter(is_selected).cloned());
+    if found.is_empty() {
+        let hint = match name.map(|name| name.resolve(known)) {
+            Some(Err(PrincipalError::Unknown(_, similar))) if !similar.is_empty() => format!("did you mean {}?", similar.join(" or ")),
+            _ => "use role/NAME, user/NAME, an ARN, an account ID, a service principal or a logical ID".to_owned(),
+        };
+        return Err(invalid(format!(
+            "{selector:?} matches no principal; {hint}"
+        )));
+    }
+    Ok(found)
+}

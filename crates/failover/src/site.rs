@@ -1,0 +1,288 @@
+//! One Region's state, and its principals with their own rules.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
+
+use keyrum_authz::{PrincipalKind, Requester};
+use keyrum_service::HypotheticalCallers;
+use keyrum_state::{Caller, Identity, IdentityName, State};
+use keyrum_types::{AccountId, PrincipalName, Region, UnixMillis};
+
+use crate::report::Place;
+use crate::rule::{Interner, Layer, Rule};
+use crate::text::list;
+
+/// The name of the session through which a role acts.
+const SESSION: &str = "failover";
+
+/// A Region's state, with the principals that have been looked up in it.
+pub(crate) struct Site<'s> {
+    pub(crate) state: &'s State,
+    pub(crate) ids: &'s Interner,
+    now: UnixMillis,
+    actors: RefCell<HashMap<String, Rc<Actor>>>,
+}
+
+/// How much Keyrum knows about a principal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// A user or role with its policies, a root user, or a service.
+    Known,
+    /// A role that nobody has created. The authorizer treats its identity policy as allowing everything.
+    Undeclared,
+    /// A principal as which no request can be authorized.
+    Unresolved,
+}
+
+/// A principal in one Region.
+pub(crate) struct Actor {
+    /// The ARN of the user, role, session or root user, or the name of the service.
+    pub(crate) name: String,
+    /// The interned `name`.
+    pub(crate) id: usize,
+    pub(crate) parsed: PrincipalName,
+    pub(crate) caller: Caller,
+    pub(crate) standing: Standing,
+    pub(crate) kind: PrincipalKind,
+    role_arn: Option<String>,
+    unique_id: String,
+    /// The rules of the identity policies and of the permissions boundary.
+    pub(crate) rules: Vec<Rc<Rule>>,
+    pub(crate) has_boundary: bool,
+    /// The boundary's ARN, if it is an AWS managed policy whose document Keyrum does not have.
+    pub(crate) unknown_boundary: Option<String>,
+    /// Whether a session can have other tags than its role.
+    pub(crate) may_tag_sessions: bool,
+}
+
+impl<'s> Site<'s> {
+    pub(crate) fn new(state: &'s State, now: UnixMillis, ids: &'s Interner) -> Self {
+        Self {
+            state,
+            ids,
+            now,
+            actors: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn region(&self) -> &'s Region {
+        self.state.region()
+    }
+
+    /// Returns the principal with an ARN or a service name. A service acts in `account`.
+    pub(crate) fn actor(&self, name: &str, account: AccountId) -> Rc<Actor> {
+        if let Some(actor) = self.actors.borrow().get(name)
+            && (!actor.is_service() || actor.caller.account == account)
+        {
+            return actor.clone();
+        }
+        let actor = Rc::new(self.new_actor(name, account));
+        self.actors
+            .borrow_mut()
+            .insert(name.to_owned(), actor.clone());
+        actor
+    }
+
+    fn new_actor(&self, name: &str, account: AccountId) -> Actor {
+        let parsed = name
+            .parse()
+            .unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
+        let account = PrincipalName::split_account(name).map_or(account, |(account, _)| account);
+        let by_name = || Caller {
+            arn: name.to_owned(),
+            ..Caller::root(self.region(), account)
+        };
+        let caller = self.caller(name, &parsed, account);
+        let mut caller = caller
+            .filter(|caller| self.state.resolve_caller(caller).is_some())
+            .unwrap_or_else(by_name);
+        caller.details.at = Some(self.now);
+        let resolved = self.state.resolve_caller(&caller);
+        let requester = resolved.as_ref().map(|resolved| resolved.requester());
+        let mut actor = Actor {
+            name: name.to_owned(),
+            id: self.ids.id(name.to_owned()),
+            parsed,
+            standing: match (requester, caller.undeclared_role()) {
+                (None, _) => Standing::Unresolved,
+                (Some(_), Some(_)) => Standing::Undeclared,
+                (Some(_), None) => Standing::Known,
+            },
+            kind: requester.map_or(PrincipalKind::FederatedUser, |requester| requester.kind),
+            role_arn: requester.and_then(|requester| requester.role_arn.map(str::to_owned)),
+            unique_id: requester
+                .map_or("", |requester| requester.unique_id)
+                .to_owned(),
+            caller: caller.clone(),
+            rules: Vec::new(),
+            has_boundary: false,
+            unknown_boundary: None,
+            may_tag_sessions: caller.undeclared_role().is_some(),
+        };
+        self.add_policies(&mut actor);
+        actor
+    }
+
+    fn caller(&self, arn: &str, name: &PrincipalName, account: AccountId) -> Option<Caller> {
+        let callers = HypotheticalCallers {
+            state: self.state,
+            now: self.now,
+        };
+        let (role, session, role_arn) = match name {
+            PrincipalName::Bare(_) => return None,
+            PrincipalName::Account(_) | PrincipalName::Root(_) => {
+                return callers.caller_for_identity(&IdentityName::Account(account), SESSION);
+            }
+            PrincipalName::User(user) => {
+                return callers
+                    .caller_for_identity(&IdentityName::User(account, user.name.clone()), SESSION);
+            }
+            PrincipalName::Role(role) => (role, SESSION, arn.to_owned()),
+            PrincipalName::Session(role, session) => {
+                let role_arn = format!(
+                    "arn:{}:iam::{account}:role/{}",
+                    self.region().partition(),
+                    role.name
+                );
+                (role, session.as_str(), role_arn)
+            }
+        };
+        let declared =
+            callers.caller_for_identity(&IdentityName::Role(account, role.name.clone()), session);
+        declared.or_else(|| callers.undeclared_caller(account, &role_arn, session))
+    }
+
+    fn add_policies(&self, actor: &mut Actor) {
+        let (state, partition, account) =
+            (self.state, self.region().partition(), actor.caller.account);
+        let identity = state
+            .identity(&actor.caller.identity_name())
+            .map(|record| &record.identity);
+        let (owner, inline, boundary, iam) = match identity {
+            Some(Identity::User(user)) => (
+                user.arn(partition),
+                &user.policies,
+                &user.boundary,
+                &user.iam,
+            ),
+            Some(Identity::Role(role)) => {
+                let mut trust = role
+                    .trust
+                    .parsed(keyrum_authz::PolicyKind::Trust)
+                    .into_iter()
+                    .flat_map(|trust| trust.statements());
+                actor.may_tag_sessions =
+                    trust.any(|statement| statement.covers_action("sts:tagsession"));
+                (
+                    role.arn(partition),
+                    &role.policies,
+                    &role.boundary,
+                    &role.iam,
+                )
+            }
+            _ => return,
+        };
+        let resource = |arn: &str| arn.rsplit(':').next().unwrap_or_default().to_owned();
+        for policy in state.policies_of(inline, iam) {
+            let (place, title) = if policy.name.starts_with("arn:") {
+                (Place::of(policy.name), resource(policy.name))
+            } else {
+                let group = policy
+                    .group
+                    .map(|group| format!("arn:{partition}:iam::{account}:group/{group}"));
+                let owner = group.as_ref().unwrap_or(&owner);
+                let place = Place {
+                    policy: Some(policy.name.to_owned()),
+                    ..Place::of(owner)
+                };
+                (
+                    place,
+                    format!("the policy {} of {}", policy.name, resource(owner)),
+                )
+            };
+            if let Some(document) = policy.document {
+                actor.rules.extend(Rule::of_policy(
+                    document,
+                    Layer::Identity,
+                    &place,
+                    &title,
+                    self.ids,
+                ));
+            }
+        }
+        if let Some(Some(document)) = state.boundary_of(boundary.as_ref(), iam) {
+            let (place, title) = match &iam.boundary_arn {
+                Some(arn) => (
+                    Place::of(arn),
+                    format!("the permissions boundary {}", resource(arn)),
+                ),
+                None => (
+                    Place::of(&owner),
+                    format!("the permissions boundary of {}", resource(&owner)),
+                ),
+            };
+            actor.rules.extend(Rule::of_policy(
+                document,
+                Layer::Boundary,
+                &place,
+                &title,
+                self.ids,
+            ));
+            actor.has_boundary = true;
+            actor.unknown_boundary = iam
+                .boundary_arn
+                .clone()
+                .filter(|arn| state.is_unevaluated_policy(arn));
+        }
+    }
+
+    /// Returns a note on the attached AWS managed policies whose documents Keyrum does not have.
+    pub(crate) fn unevaluated_policies_note(&self) -> Option<String> {
+        let settings = self
+            .state
+            .identities()
+            .filter_map(|record| record.identity.iam_settings());
+        let arns = settings
+            .flat_map(|iam| &iam.attached)
+            .filter(|arn| self.state.is_unevaluated_policy(arn));
+        let names = BTreeSet::from_iter(arns.filter_map(|arn| arn.rsplit('/').next()));
+        (!names.is_empty()).then(|| {
+            format!(
+                "These AWS managed policies count as allowing no use of a key: {}.",
+                list(names)
+            )
+        })
+    }
+}
+
+impl Actor {
+    pub(crate) fn requester(&self) -> Requester<'_> {
+        Requester {
+            kind: self.kind,
+            account: self.caller.account,
+            arn: &self.caller.arn,
+            role_arn: self.role_arn.as_deref(),
+            unique_id: &self.unique_id,
+        }
+    }
+
+    pub(crate) fn is_service(&self) -> bool {
+        self.kind == PrincipalKind::Service
+    }
+
+    /// Returns whether a permission for the principal's account is useless without an identity policy.
+    pub(crate) fn needs_identity_policy(&self) -> bool {
+        !matches!(self.kind, PrincipalKind::Root | PrincipalKind::Service)
+            && self.standing != Standing::Undeclared
+    }
+
+    /// Returns the shortest name that selects the principal among those of `account`.
+    pub(crate) fn label(&self, account: AccountId) -> String {
+        let name = self.parsed.to_string();
+        match PrincipalName::split_account(&name) {
+            Some((own, resource)) if own == account && resource != "root" => resource.to_owned(),
+            _ => name,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The arguments of `keyrum failover check`.
+
+use clap::{Args, Subcommand};
+use keyrum_node::deployment::Deployment;
+use keyrum_types::Region;
+
+use super::ClusterSelector;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Failover {
+    /// Show which uses of keys stop working if a Region is lost, and how to fix each cause
+    ///
+    /// Every cryptographic request that works in the lost Region must work in a surviving one, by key ID and by each
+    /// alias. The command checks the files in --seed-file, or else a running cluster, and changes nothing. The flags that
+    /// select keys, principals and operations may be repeated, and accept the wildcard *.
+    ///
+    /// The exit status is 0 if everything survives, 1 if something breaks, 2 for wrong input or no keys, and 3 if only
+    /// unchecked uses remain.
+    #[command(after_help = "Examples:
+  # Check a CDK app, without a running cluster
+  keyrum failover check --seed-file cdk.out
+
+  # Check one failover of the running cluster, whose standby Region has its own role
+  keyrum failover check --lose us-east-1 --to eu-west-1 --standby role/app=role/app-standby")]
+    Check(Box<FailoverCheck>),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FailoverCheck {
+    /// Region to lose [default: each Region in turn]
+    #[arg(long, value_name = "REGION")]
+    pub(crate) lose: Option<Region>,
+    /// Region in which every use must work [default: any surviving Region]
+    #[arg(long, value_name = "REGION")]
+    pub(crate) to: Option<Region>,
+    /// Check only this key and its replicas, given by ID, ARN, alias or logical ID
+    #[arg(long, value_name = "KEY")]
+    pub(crate) key: Vec<String>,
+    /// Check only this principal: app, role/app, user/ada, an ARN, an account ID, a logical ID, or a service such as
+    /// sns.amazonaws.com
+    #[arg(long, value_name = "NAME")]
+    pub(crate) principal: Vec<String>,
+    /// Check only this operation, such as Decrypt for a standby that only reads
+    #[arg(long, value_name = "NAME")]
+    pub(crate) operation: Vec<String>,
+    /// Accept that this key breaks, for example because it is regional on purpose
+    #[arg(long, value_name = "KEY")]
+    pub(crate) accept_key: Vec<String>,
+    /// Accept that this principal's uses break, or cannot be checked
+    #[arg(long, value_name = "NAME")]
+    pub(crate) accept_principal: Vec<String>,
+    /// Make a role's requests as another role after the failover. May be repeated
+    #[arg(long, value_name = "ROLE=STANDBY", value_parser = parse_standby)]
+    pub(crate) standby: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) deployment: Deployment,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterSelector,
+}
+
+fn parse_standby(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text
+        .split_once('=')
+        .map(|(role, standby)| (role.to_owned(), standby.to_owned()));
+    pair.ok_or("expected two roles, as in role/app=role/app-standby")
+}

@@ -1,0 +1,124 @@
+//! `keyrum failover check`: shows what breaks if a Region is lost.
+//!
+//! Templates are loaded into a private cluster, so they are checked exactly as `keyrum dev` would serve them.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use keyrum_control::controller::Controller;
+use keyrum_control::failover::{Place, Report, Request, Source, Status};
+use keyrum_emulator::seed::{Position, SeedFile};
+use keyrum_node::deployment::Deployment;
+use keyrum_node::output;
+use keyrum_runtime::Tasks;
+use serde_json::json;
+
+use crate::cli::FailoverCheck;
+use crate::serve::dev::with_private_cluster;
+use crate::{Failure, selection};
+
+/// Prints the report. An error has its own exit status, so that a script cannot mistake it for a finding.
+pub(crate) async fn run(args: FailoverCheck, tasks: Tasks) -> Result<ExitCode, Failure> {
+    let report = match check(args, tasks).await {
+        Ok(report) => report,
+        Err(failure) => {
+            output::report("", &json!({ "error": failure.to_string() }))?;
+            output::print_stderr(&format!("keyrum: {failure}"));
+            return Ok(ExitCode::from(2));
+        }
+    };
+    output::report(&report.text, &json!(report))?;
+    Ok(ExitCode::from(match report.result {
+        Status::Ok | Status::Accepted | Status::Unused => 0,
+        Status::Broken => 1,
+        Status::Unchecked => 3,
+    }))
+}
+
+async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
+    let request = Request {
+        lose: args.lose,
+        to: args.to,
+        keys: args.key,
+        principals: args.principal,
+        operations: args.operation,
+        accept_keys: args.accept_key,
+        accept_principals: args.accept_principal,
+        standby: args.standby.iter().cloned().collect(),
+    };
+    if request.standby.len() < args.standby.len() {
+        return Err("--standby names a role twice; check one standby at a time, with --to".into());
+    }
+    let cluster = &args.cluster;
+    if args.deployment == Deployment::default() {
+        return Ok(selection::controller(cluster)
+            .await?
+            .check_failover(request)
+            .await?);
+    }
+    if args.deployment.seed_files.is_empty() {
+        return Err(
+            "the flags of a deployment need --seed-file; omit them to check a running cluster"
+                .into(),
+        );
+    }
+    if cluster.endpoint.is_some() || cluster.data.is_some() || cluster.config.is_some() {
+        return Err("--seed-file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into());
+    }
+    with_private_cluster(args.deployment, tasks, async |cluster, contents| {
+        let mut report = Controller::Local(cluster).check_failover(request).await?;
+        if let Some(seeds) = contents.seeds() {
+            add_templates(&mut report, seeds);
+        }
+        Ok(report)
+    })
+    .await?
+}
+
+/// Adds each finding's template line, and the resources that Keyrum could not load.
+fn add_templates(report: &mut Report, seeds: &SeedFile) {
+    let Some(catalog) = seeds.catalog() else {
+        return;
+    };
+    let source = |at: &Position| Source {
+        file: at.file.display().to_string(),
+        line: at.line,
+    };
+    let resources = catalog
+        .stacks
+        .iter()
+        .flat_map(|stack| stack.resources.values());
+    let mut resources =
+        BTreeMap::from_iter(resources.map(|resource| (&resource.arn, &resource.at)));
+    resources.extend(&catalog.unknown_principals);
+    let policies = BTreeMap::from_iter(
+        catalog
+            .policies
+            .iter()
+            .map(|policy| ((&policy.owner, &policy.name), &policy.statements)),
+    );
+    let locate = |place: &Place| {
+        let statement = || {
+            policies
+                .get(&(&place.arn, &place.policy))?
+                .get(place.statement? - 1)
+        };
+        statement()
+            .or_else(|| resources.get(&place.arn).copied())
+            .map(source)
+    };
+    for finding in report
+        .outages
+        .iter_mut()
+        .flat_map(|outage| &mut outage.findings)
+    {
+        finding.source = finding.place.as_ref().and_then(locate);
+    }
+    for (at, description) in &catalog.unchecked {
+        report.add_skipped_resource(description, &source(at));
+    }
+    for (key_id, at) in seeds.assumed_primaries() {
+        report.add_assumed_primary(&key_id.to_string(), &source(&at));
+    }
+    report.conclude();
+}

@@ -1,0 +1,312 @@
+//! Runs the command on templates that each have one known mistake.
+
+use keyrum_tests::{combined_output, keyrum};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::{REGIONS, items, merged, policy, statement};
+use crate::drop_in::{ACCOUNT, control, small_cluster, write_file};
+
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cdk-app");
+
+async fn run(line: &str) -> std::process::Output {
+    Command::new(keyrum())
+        .args(["failover", "check"])
+        .args(line.split_whitespace())
+        .output()
+        .await
+        .unwrap()
+}
+
+async fn expect(line: &str, code: i32, text: &str) {
+    let output = run(line).await;
+    let printed = combined_output(&output);
+    assert!(
+        output.status.code() == Some(code) && printed.contains(text),
+        "{line}: {}: {printed}",
+        output.status
+    );
+}
+
+/// Catches a check that misses the tutorial's bug, points to another line, or rejects its fix.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_breaks_until_it_is_fixed() {
+    let template =
+        std::fs::read_to_string(format!("{EXAMPLE}/cdk.out/Orders.template.json")).unwrap();
+    // The statement's brace is two lines above its first action.
+    let line = template
+        .lines()
+        .position(|line| line.contains("kms:Decrypt"))
+        .unwrap()
+        - 1;
+    let cause = format!(
+        "names only the primary key's ARN ({EXAMPLE}/cdk.out/Orders.template.json, line {line})"
+    );
+    expect(&format!("--seed-file {EXAMPLE}/cdk.out"), 1, &cause).await;
+    expect(
+        &format!("--seed-file {EXAMPLE}/fixed.out"),
+        0,
+        "alias/orders  ok in eu-west-1, for 1 role",
+    )
+    .await;
+    expect(&format!("--seed-file {EXAMPLE}/missing"), 2, "missing").await;
+}
+
+/// Catches a selector that is ignored, wrong input that passes or looks like a finding, and a skipped Region.
+#[tokio::test(flavor = "multi_thread")]
+async fn selectors_and_unreachable_regions_set_the_exit_status() {
+    let dev = small_cluster(&["--seed-file", &format!("{EXAMPLE}/cdk.out")]).await;
+    let cluster = format!("--endpoint {}", dev.ready.endpoint);
+    for (flags, code, text) in [
+        (
+            "--key Key --principal Role --operation decrypt",
+            1,
+            "role/orders cannot Decrypt in eu-west-1\n",
+        ),
+        ("--lose eu-west-1", 0, "ok in us-east-1, for the root user"),
+        ("--accept-key alias/ord*", 0, "1 accepted"),
+        ("--accept-principal orders", 0, "1 accepted"),
+        ("--accept-key alias/order", 2, "did you mean alias/orders?"),
+        ("--principal role/nobody", 2, "matches no principal"),
+        ("--standby orders=nobody", 2, "matches no principal"),
+        ("--operation Sign", 2, "match no use"),
+        ("--to us-west-2", 2, "no Region us-west-2"),
+        ("--lose eu-west-1 --to eu-west-1", 2, "to itself"),
+        ("--enforce-iam", 2, "need --seed-file"),
+    ] {
+        expect(&format!("{cluster} {flags}"), code, text).await;
+    }
+    for fault in [
+        json!({ "fault": "outage", "region": "eu-west-1" }),
+        json!({ "fault": "kill", "node": "eu-west-1/1" }),
+    ] {
+        control(&dev, "DELETE", "faults", json!({})).await;
+        control(&dev, "POST", "faults", fault).await;
+        expect(&cluster, 3, "eu-west-1 is unreachable").await;
+    }
+    let empty = small_cluster(&[]).await;
+    expect(
+        &format!("--endpoint {}", empty.ready.endpoint),
+        2,
+        "there are no keys",
+    )
+    .await;
+}
+
+/// Returns the cases by name. Each has a key, a replica, aliases and a role.
+///
+/// `role` lists changes to a statement of the role for both keys, and `both`, `primary` and `replica` list further
+/// statements of the key policies. `key` and `copy` are properties. `expect` maps each cause to a part of its finding.
+fn cases() -> Value {
+    let when = |operator: &str, key: &str, value: &str| json!({ "Condition": { operator: { key: value } } });
+    let deny = |changes: Value| {
+        merged(
+            changes,
+            &json!({ "Effect": "Deny", "Action": "kms:Decrypt", "Principal": "*" }),
+        )
+    };
+    let service =
+        |name: &str, changes: Value| merged(changes, &json!({ "Principal": { "Service": name } }));
+    let (tenant, east) = (
+        "kms:EncryptionContext:tenant",
+        json!({ "Resource": { "Fn::Sub": "arn:aws:kms:us-east-1:*:key/${KEY}" } }),
+    );
+    let logs = |region: &str| {
+        let arn = format!("arn:aws:logs:{region}:{ACCOUNT}:*");
+        service(
+            &format!("logs.{region}.amazonaws.com"),
+            when("ArnLike", "kms:EncryptionContext:aws:logs:arn", &arn),
+        )
+    };
+    let via = when(
+        "StringEquals",
+        "kms:ViaService",
+        "s3.us-east-1.amazonaws.com",
+    );
+    let tags = json!({ "Tags": [{ "Key": "team", "Value": "red" }] });
+    let ends = [
+        when("StringLike", tenant, "a*"),
+        deny(when("StringLike", tenant, "*z")),
+    ];
+    let cases = [
+        ("harmless", json!({ "role": [{}], "key": tags })),
+        (
+            "disabled",
+            json!({ "role": [{}], "copy": { "Enabled": false }, "expect": { "key-state": "EnableKey" } }),
+        ),
+        (
+            "two",
+            json!({ "role": [east], "copy": { "Enabled": false }, "expect": { "key-state": "Disabled", "identity-policy": "Add arn:aws:kms:eu-west-1:*:key/mrk-" } }),
+        ),
+        (
+            "tag",
+            json!({ "role": [when("StringEquals", "aws:ResourceTag/team", "red")], "key": tags, "expect": { "tag": "team=red" } }),
+        ),
+        (
+            "noalias",
+            json!({ "role": [when("ForAnyValue:StringEquals", "kms:ResourceAliases", "alias/noalias")], "expect": { "alias-missing": "Create alias/noalias" } }),
+        ),
+        (
+            "via",
+            json!({ "role": [via], "expect": { "identity-policy": "Add s3.eu-west-1.amazonaws.com" } }),
+        ),
+        (
+            "anyvia",
+            json!({ "role": [when("StringLike", "kms:ViaService", "s3.*.amazonaws.com")] }),
+        ),
+        (
+            "logs",
+            json!({ "primary": [logs(REGIONS[0])], "replica": [logs(REGIONS[1])] }),
+        ),
+        (
+            "pasted",
+            json!({ "both": [logs(REGIONS[0])], "expect": { "key-policy": "logs.eu-west-1.amazonaws.com" } }),
+        ),
+        (
+            "topic",
+            json!({ "both": [service("sns.amazonaws.com", when("ArnLike", "aws:SourceArn", "arn:aws:sns:us-east-1:*:*"))], "expect": { "key-policy": "Add arn:aws:sns:eu-west-1:*:*" } }),
+        ),
+        (
+            "region",
+            json!({ "role": [{}], "both": [deny(when("StringNotEquals", "aws:RequestedRegion", "us-east-1"))], "expect": { "key-policy": "Add eu-west-1" } }),
+        ),
+        (
+            "variable",
+            json!({ "role": [merged(when("StringEquals", tenant, "${aws:PrincipalAccount}"), &east)], "expect": { "identity-policy": "to Resource" } }),
+        ),
+        (
+            "algorithm",
+            json!({ "key": { "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" }, "role": [merged(when("StringEquals", "kms:MessageType", "DIGEST"), &east)], "expect": { "identity-policy": "cannot Sign" } }),
+        ),
+        (
+            "vpc",
+            json!({ "role": [when("StringEquals", "aws:SourceVpce", "vpce-1")], "expect": { "condition": "aws:SourceVpce" } }),
+        ),
+        ("sameends", json!({ "role": [ends[0]], "both": [ends[1]] })),
+        (
+            "ends",
+            json!({ "role": [ends[0]], "replica": [ends[1]], "expect": { "condition": "role/ends", "key-policy": ":root" } }),
+        ),
+        (
+            "stranger",
+            json!({ "both": [{ "Principal": { "AWS": "arn:aws:iam::111122223333:role/x" } }], "expect": { "unknown-policy": "role/x" } }),
+        ),
+        ("active", json!({ "role": [east] })),
+        (
+            "unready",
+            json!({ "role": [{}], "expect": { "identity-policy": "Allow kms:Decrypt" } }),
+        ),
+    ];
+    Value::from_iter(cases)
+}
+
+/// Returns the templates of the two Regions.
+fn templates(cases: &Value) -> [Value; 2] {
+    let (mut main, mut standby) = (json!({}), json!({}));
+    let resource = |kind: &str, properties: Value| json!({ "Type": format!("AWS::{kind}"), "Properties": properties });
+    let role = |name: &str, key: &str, changes: &Value| {
+        let both = statement(json!({ "Resource": { "Fn::Sub": "arn:aws:kms:*:*:key/${KEY}" } }));
+        let document: Value = policy(merged(both, changes))
+            .to_string()
+            .replace("KEY", key)
+            .parse()
+            .unwrap();
+        let trust: Value = crate::drop_in::iam::TRUST.parse().unwrap();
+        resource(
+            "IAM::Role",
+            json!({ "RoleName": name, "AssumeRolePolicyDocument": trust, "Policies": [{ "PolicyName": "p", "PolicyDocument": document }] }),
+        )
+    };
+    for (name, case) in cases.as_object().unwrap() {
+        let key_policy = |side: &str| {
+            let own = [&case["both"], &case[side]]
+                .into_iter()
+                .filter_map(Value::as_array)
+                .flatten()
+                .cloned();
+            policy(Value::from_iter(
+                [json!({ "Principal": { "AWS": ACCOUNT } })]
+                    .into_iter()
+                    .chain(own)
+                    .map(statement),
+            ))
+        };
+        let key = json!({ "MultiRegion": true, "KeyPolicy": key_policy("primary") });
+        main["Resources"][name] = resource("KMS::Key", merged(key, &case["key"]));
+        main["Outputs"][name] = json!({ "Value": { "Fn::GetAtt": [name, "Arn"] } });
+        let primary = json!({ "Fn::GetStackOutput": { "StackName": "Main", "Region": REGIONS[0], "OutputName": name } });
+        let replica = json!({ "PrimaryKeyArn": primary, "KeyPolicy": key_policy("replica") });
+        standby["Resources"][name] = resource("KMS::ReplicaKey", merged(replica, &case["copy"]));
+        let alias = resource(
+            "KMS::Alias",
+            json!({ "AliasName": format!("alias/{name}"), "TargetKeyId": { "Ref": name } }),
+        );
+        main["Resources"][format!("{name}Alias")] = alias.clone();
+        if name != "noalias" {
+            standby["Resources"][format!("{name}Alias")] = alias;
+        }
+        if let Some(changes) = case["role"].get(0) {
+            main["Resources"][format!("{name}Role")] = role(name, name, changes);
+        }
+    }
+    let west = json!({ "Resource": { "Fn::Sub": "arn:aws:kms:eu-west-1:*:key/${KEY}" } });
+    main["Resources"]["StandbyRole"] = role("standby", "active", &west);
+    [main, standby]
+}
+
+/// Catches a cause that is missed, split, misnamed or given a wrong fix, and a harmless difference that is reported.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_cause_is_one_finding() {
+    let (dir, cases) = (tempfile::tempdir().unwrap(), cases());
+    let [main, standby] = templates(&cases).map(|template| format!("{template:#}"));
+    let (main, standby) = (
+        write_file(&dir, "main.json", &main),
+        write_file(&dir, "standby.json", &standby),
+    );
+    let line = format!(
+        "--seed-file Main={main} --seed-file Standby@eu-west-1={standby} --standby active=standby --standby unready=standby"
+    );
+    let output = run(&format!("{line} --json")).await;
+    assert_eq!(
+        output.status.code(),
+        Some(1),
+        "{}",
+        combined_output(&output)
+    );
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let outage = &report["outages"][0];
+    println!("{}", report["text"].as_str().unwrap());
+    for (name, case) in cases.as_object().unwrap() {
+        let key = items(&outage["keys"])
+            .iter()
+            .find(|key| key["name"] == format!("alias/{name}"))
+            .unwrap();
+        let mut expected = case["expect"].as_object().cloned().unwrap_or_default();
+        assert_eq!(key["status"] == "ok", expected.is_empty(), "{name}");
+        for finding in items(&key["findings"])
+            .iter()
+            .map(|index| &outage["findings"][index.as_u64().unwrap() as usize])
+        {
+            let part = expected
+                .remove(finding["cause"].as_str().unwrap())
+                .expect(name);
+            assert!(
+                finding.to_string().contains(part.as_str().unwrap()),
+                "{name}"
+            );
+            assert!(
+                finding["source"].is_object() || name == "stranger",
+                "{name}"
+            );
+        }
+        assert!(expected.is_empty(), "{name}");
+    }
+    // The standby's work also returns to its role.
+    expect(
+        &format!("{line} --key alias/active"),
+        0,
+        "ok in us-east-1, for 1 role",
+    )
+    .await;
+    expect(&format!("{line} --key alias/vpc"), 3, "unchecked: role/vpc").await;
+}
