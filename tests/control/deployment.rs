@@ -151,7 +151,13 @@ async fn a_guarded_cluster_stays_guarded() {
     let explained = cluster
         .run_keyrum(
             "policy",
-            &["explain", "role/orders", "Decrypt", "alias/orders"],
+            &[
+                "explain",
+                "role/orders",
+                "Decrypt",
+                "alias/orders",
+                "--region=us-east-1",
+            ],
         )
         .await;
     assert!(

@@ -21,3 +21,6 @@ except (BotoCoreError, ClientError):
     except ClientError as error:
         with open("denials", "a") as denials:
             print(error, file=denials)
+        # The explorer reports a program that hides its failure.
+        if not sys.argv[1:]:
+            raise
