@@ -12,7 +12,7 @@ tools=${CARGO_TARGET_DIR:-$PWD/../target}/clients
 
 orders=${1:-}
 mkdir -p "$tools"
-cp app-stack.yaml controls-seed.yaml "$tools"
+cp app-stack.yaml controls-seed.yaml failover-stack.yaml "$tools"
 
 skip() {
   printf '%s\tthe %s package\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"
@@ -65,6 +65,7 @@ test_python() {
       ruff check --config pyproject.toml --quiet "$linted"
     done
     mypy
+    mypy "$packages/train.py"
     pytest --quiet
   )
 }

@@ -360,8 +360,21 @@ export class Cluster {
      * @returns {Promise<Step>}
      */
     step(): Promise<Step>;
+    /**
+     * Returns the ARN of a template's key, alias, role, user or managed policy.
+     * @param {string} logicalId `Key` or `STACK.Key`.
+     * @param {string} [region] The Region to prefer if keys or aliases of several Regions have the logical ID.
+     * @returns {Promise<string>}
+     */
+    arn(logicalId: string, region?: string): Promise<string>;
     /** Waits until all writes have propagated to every node. Fails under a lag, an outage or a hold of all keys. */
     settle(): Promise<void>;
+    /**
+     * Asserts that every use of a key survives the loss of a Region, as `keyrum failover check` does. Rejects with an
+     * `AssertionError` if a use breaks or is unchecked, and with a `KeyrumError` if a name matches nothing.
+     * @param {FailoverOptions} [options]
+     */
+    assertFailover(options?: FailoverOptions): Promise<void>;
     /**
      * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete,
      * or for an unknown operation or an invalid Region. Emits a process warning for a Region that has not started.
@@ -435,6 +448,7 @@ import type { FaultScope } from './index.js';
 import type { Calls } from './index.js';
 import type { OutageMode } from './index.js';
 import type { Step } from './index.js';
+import type { FailoverOptions } from './index.js';
 import type { Call } from './index.js';
 import type { ActiveFault } from './index.js';
 import type { Options } from './index.js';

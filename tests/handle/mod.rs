@@ -2,6 +2,7 @@
 //! the AWS SDK.
 
 mod control;
+mod failover;
 mod readme;
 mod subprocess;
 

@@ -1,0 +1,26 @@
+/** The assertion that a cluster's keys survive the loss of a Region. */
+'use strict';
+
+const assert = require('node:assert');
+
+const { request } = require('./control.js');
+const { KeyrumError } = require('./errors.js');
+
+const OPTIONS = ['lose', 'to', 'keys', 'principals', 'operations', 'acceptKeys', 'acceptPrincipals', 'standby'];
+
+/**
+ * Runs the failover check, and fails with its report unless every use survives.
+ * @param {string} endpoint
+ * @param {import('./index.js').FailoverOptions} options
+ */
+async function assertFailover(endpoint, options) {
+  if (typeof options !== 'object') throw new KeyrumError("assertFailover takes options, such as { lose: 'us-east-1' }");
+  const unknown = Object.keys(options).find((name) => !OPTIONS.includes(name));
+  if (unknown) throw new KeyrumError(`assertFailover has no option ${unknown}: use one of ${OPTIONS.join(', ')}`);
+  const { acceptKeys, acceptPrincipals, ...others } = options;
+  const body = { ...others, accept_keys: acceptKeys, accept_principals: acceptPrincipals };
+  const { result, text } = await request(endpoint, 'POST', 'failover/check', { body });
+  if (result !== 'ok') assert.fail(text.trimEnd());
+}
+
+module.exports = { assertFailover };
