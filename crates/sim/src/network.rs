@@ -52,6 +52,8 @@ pub(crate) struct SharedNetwork {
     pub(crate) message_recorder: MessageRecorder,
     /// Whether TLS encrypts the traffic between nodes. If so, frames are not duplicated, reordered or recorded.
     pub(crate) uses_tls: AtomicBool,
+    /// The hosts whose traffic has bytes that no seed controls. The checksum covers only the times of their segments.
+    pub(crate) unseeded_hosts: Mutex<Vec<String>>,
     /// The half-open faults, by pair of hosts: the time at which the fault began, and its number. Connections opened
     /// before that time carry no more data.
     half_open: Mutex<BTreeMap<(String, String), (u64, usize)>>,
@@ -107,6 +109,7 @@ impl SharedNetwork {
             effects,
             message_recorder: MessageRecorder::default(),
             uses_tls: AtomicBool::new(false),
+            unseeded_hosts: Mutex::default(),
             half_open: Mutex::default(),
         }
     }
@@ -156,12 +159,17 @@ impl SharedNetwork {
     fn record_segment(&self, ms: u64, from: &str, to: &str, bytes: &[u8]) {
         let mut counts = lock(&self.counts);
         counts.segments += 1;
-        counts.bytes += bytes.len() as u64;
         let checksum = &mut counts.checksum;
         checksum.add(&ms.to_le_bytes());
         checksum.add(from.as_bytes());
         checksum.add(to.as_bytes());
-        checksum.add(bytes);
+        if !lock(&self.unseeded_hosts)
+            .iter()
+            .any(|host| host == from || host == to)
+        {
+            checksum.add(bytes);
+            counts.bytes += bytes.len() as u64;
+        }
         let links = lock(&self.link_effects);
         let Some(link_effects) = links.get(from).and_then(|by_receiver| by_receiver.get(to)) else {
             return;

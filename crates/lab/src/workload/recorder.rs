@@ -39,6 +39,9 @@ const FINGERPRINTED: [&str; 20] = [
     "Signature",
 ];
 
+/// The fields of an import that depend on its RSA wrapping key, which no seed controls.
+const UNSEEDED: [&str; 3] = ["EncryptedKeyMaterial", "ImportToken", "PublicKey"];
+
 /// The length of a fingerprint in bytes.
 const FINGERPRINT_BYTES: usize = 8;
 
@@ -186,7 +189,7 @@ impl Recorder {
                 .map_or("endpoint".to_owned(), |node| node.to_string()),
             call.reads.as_deref().unwrap_or("default"),
             call.operation,
-            call.input
+            for_trace(&call.input)
         );
         recording.calls.push(call);
         recording.calls.len() - 1
@@ -225,7 +228,9 @@ impl Recorder {
             other => other.clone(),
         };
         match &outcome {
-            Outcome::Done(response) => tracing::info!("#{number} succeeded: {response}"),
+            Outcome::Done(response) => {
+                tracing::info!("#{number} succeeded: {}", for_trace(response))
+            }
             other => tracing::info!("#{number} {other}"),
         }
         let mut recording = inner.recording();
@@ -293,6 +298,19 @@ impl Recorder {
             std::mem::take(&mut recording.calls),
         )
     }
+}
+
+/// Returns a request or response without the fields of an import that would make two traces of one seed differ.
+fn for_trace(value: &Value) -> Cow<'_, Value> {
+    let Some(fields) = value
+        .as_object()
+        .filter(|fields| fields.contains_key("ImportToken"))
+    else {
+        return Cow::Borrowed(value);
+    };
+    let mut fields = fields.clone();
+    fields.retain(|name, _| !UNSEEDED.contains(&name.as_str()));
+    Cow::Owned(fields.into())
 }
 
 impl Inner {

@@ -187,6 +187,15 @@ impl RunSetup<'_> {
         let (seed, scenario) = (self.seed, self.scenario);
         let effects = EffectCounts::default();
         let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
+        // Imports exchange RSA wrapping keys.
+        if self
+            .workloads
+            .iter()
+            .any(|workload| workload.kind == WorkloadKind::Imports)
+        {
+            keyrum_runtime::lock(&network.unseeded_hosts)
+                .extend((0..CLIENT_HOSTS).map(client_host));
+        }
         let key_stores = self
             .has_key_stores()
             .then(|| MockKeyStores::new(&self.world(&network, "outside")));

@@ -9,6 +9,7 @@ use keyrum_lab::scenario::NodeChoice;
 use keyrum_lab::workload::{OPERATIONS, Readers, Route, Workload, WorkloadKind};
 use keyrum_sim::{SimOptions, record};
 
+use crate::child::{Run, WITH_TRACE};
 use crate::independent_checker;
 
 /// Returns how often each operation of each workload succeeded and was rejected.
@@ -174,4 +175,20 @@ fn assert_checkers_pass(experiment: &Experiment) {
     export::elle(experiment, include_weak_reads, &mut history).unwrap();
     let lines = history.split(|byte| *byte == b'\n').count();
     assert!(lines > experiment.calls.len(), "{lines}");
+}
+
+/// Catches a wrapping key, which no seed controls, that makes two runs of one seed differ.
+#[test]
+fn imports_and_identities_are_reproducible() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "title = 't'\nminutes = 0.05\ntopology.regions = 1\n\
+                workload = [{ kind = 'imports', objects = 1 }, { kind = 'identities' }]";
+    std::fs::write(&file, text).unwrap();
+    let run = || {
+        Run::from_scenario(1, file.path())
+            .start(WITH_TRACE)
+            .pass()
+            .trace
+    };
+    assert!(run().0 == run().0, "the traces differ");
 }
