@@ -9,7 +9,7 @@ use keyrum_endpoint::api_faults::CallFilter;
 use keyrum_failover::{CheckError, Cluster, RecordedCalls, Unreachable};
 pub use keyrum_failover::{Place, Report, Request, Source, Status};
 use keyrum_node::fault_rules::FaultRules;
-use keyrum_peers::faults::Fault;
+use keyrum_peers::faults::{Fault, FaultScope};
 use keyrum_runtime::World;
 use keyrum_server::admin::{Chunk, RecoveryRequest};
 use keyrum_service::PinnedState;
@@ -91,15 +91,29 @@ async fn read_state(
     Ok(decoder.finish()?)
 }
 
-/// Describes a Region's `outage` fault, under which its admin API still responds.
+/// Describes a fault that keeps all clients from a Region, although its admin API still responds.
 fn injected_outage(cluster: &RunningCluster, region: &Region, now: UnixMillis) -> Option<String> {
-    let node = cluster.nodes_of(region).pop()?;
-    let rules = FaultRules::of(cluster.directory()).active(now);
-    let rule = rules
-        .iter()
-        .find(|rule| matches!(rule.part_of(&node), Some(Fault::Outage { .. })))?;
+    let (nodes, rules) = (
+        cluster.nodes_of(region),
+        FaultRules::of(cluster.directory()).active(now),
+    );
+    let blocks = |fault: &Fault| {
+        matches!(
+            fault,
+            Fault::Outage { .. }
+                | Fault::Cut {
+                    with: FaultScope::Clients,
+                    ..
+                }
+        )
+    };
+    let rule = rules.iter().find(|rule| {
+        nodes
+            .iter()
+            .all(|node| rule.part_of(node).is_some_and(blocks))
+    })?;
     Some(format!(
-        "fault {} is an outage of this Region; clear it with `keyrum fault heal`",
+        "fault {} blocks its clients; clear it with `keyrum fault heal`",
         rule.number
     ))
 }

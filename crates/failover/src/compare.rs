@@ -15,7 +15,7 @@ use crate::recorded::Calls;
 use crate::rule::{Layer, Operations, Test};
 use crate::side::Side;
 use crate::site::Standing;
-use crate::values::{Origin, origin};
+use crate::values::{Origin, instance, origin, resource_field};
 
 /// The most uses that are remembered for other keys.
 const CACHED_USES_MAX: usize = 200_000;
@@ -135,26 +135,7 @@ impl Comparison<'_> {
             .flat_map(|side| side.rules_for(operation))
             .flat_map(|(rule, _)| rule.condition_keys());
         let is_for_any_name = !keys.any(|key| origin(key) == Origin::Alias);
-        // The record lacks parameters such as the algorithm, so a call takes those of the simplest probe.
-        let parameters = portable
-            .first()
-            .map(|probe| probe.conditions.clone())
-            .unwrap_or_default();
-        let recorded = self
-            .calls
-            .into_iter()
-            .flatten()
-            .filter(|(_, used)| used.has(operation));
-        let recorded = Vec::from_iter(recorded.map(|(call, _)| {
-            Probe {
-                alias: call
-                    .alias
-                    .clone()
-                    .filter(|alias| lost.member.aliases.contains(alias)),
-                conditions: parameters.clone(),
-                ..call.clone()
-            }
-        }));
+        let recorded = self.recorded(operation, portable.first());
         let mut uses = Vec::new();
         for (index, probe) in recorded.iter().chain(&portable).enumerate() {
             let located = Vec::from_iter(local.iter().map(|location| {
@@ -182,24 +163,54 @@ impl Comparison<'_> {
                 decisions,
             });
         }
-        if let Some(doubt) = doubt {
-            let decide = |side| {
-                if self.dispels(&doubt, side, operation) {
-                    Decision::Allowed
-                } else {
-                    Decision::Undecided(doubt.clone())
-                }
-            };
-            let decisions = self.survivors.iter().map(decide).collect();
-            uses.push(Use {
-                operations,
-                probe: Probe::default(),
-                is_for_any_name: true,
-                doubt: Some(doubt),
-                decisions,
-            });
+        if !uses.is_empty()
+            && self
+                .calls
+                .is_some_and(|calls| calls.with_session_policy.has(operation))
+        {
+            doubt = Some(Doubt::SessionPolicy);
         }
+        uses.extend(doubt.map(|doubt| self.missed_use(operations, doubt)));
         uses
+    }
+
+    /// Returns the recorded calls. The record lacks parameters such as the algorithm, so they take those of `simplest`.
+    fn recorded(&self, operation: GrantOperation, simplest: Option<&Probe>) -> Vec<Probe> {
+        let calls = self
+            .calls
+            .into_iter()
+            .flat_map(|calls| &calls.requests)
+            .filter(|(_, used)| used.has(operation));
+        Vec::from_iter(calls.map(|(call, _)| {
+            Probe {
+                alias: call
+                    .alias
+                    .clone()
+                    .filter(|alias| self.lost.member.aliases.contains(alias)),
+                conditions: simplest
+                    .map(|probe| probe.conditions.clone())
+                    .unwrap_or_default(),
+                ..call.clone()
+            }
+        }))
+    }
+
+    fn missed_use(&self, operations: Operations, doubt: Doubt) -> Use {
+        let decide = |side| {
+            if doubt != Doubt::SessionPolicy && self.dispels(&doubt, side, operations.first()) {
+                Decision::Allowed
+            } else {
+                Decision::Undecided(doubt.clone())
+            }
+        };
+        let decisions = self.survivors.iter().map(decide).collect();
+        Use {
+            operations,
+            probe: Probe::default(),
+            is_for_any_name: true,
+            doubt: Some(doubt),
+            decisions,
+        }
     }
 
     /// Decides a request in a surviving Region. `located` has that request from every location.
@@ -209,12 +220,39 @@ impl Comparison<'_> {
             .filter(|probe| side.allows(operation, &side.receive(probe, &self.lost)))
             .count();
         match location_key(side, operation) {
-            _ if allowed == 0 || self.lacks_identity(side) => Decision::Denied,
+            _ if self.lacks_identity(side) => Decision::Denied,
+            _ if allowed == 0 => located
+                .iter()
+                .find_map(|probe| self.other_resource(side, operation, probe))
+                .map_or(Decision::Denied, Decision::Undecided),
             Some(key) if allowed < located.len() => {
                 Decision::Undecided(Doubt::Location(key.to_owned()))
             }
             _ => Decision::Allowed,
         }
+    }
+
+    /// Returns a doubt if `side` would allow a denied request for a resource of its own, such as another bucket.
+    fn other_resource(
+        &self,
+        side: &Side<'_>,
+        operation: GrantOperation,
+        probe: &Probe,
+    ) -> Option<Doubt> {
+        let (lost, account) = (&self.lost, side.member.key.account.to_string());
+        side.rules_for(operation).find_map(|(rule, _)| {
+            let (mut renamed, mut doubt) = (side.receive(probe, lost), None);
+            for test in &rule.tests {
+                if let (Some(field), Some(value)) = (resource_field(test), test.values.first()) {
+                    renamed.set(&field, &instance(value, side.member.region(), &account));
+                    doubt = Some(Doubt::Resource(test.key.clone()));
+                }
+            }
+            doubt.filter(|_| {
+                side.allows(operation, &renamed)
+                    && !lost.allows(operation, &lost.receive(&renamed, side))
+            })
+        })
     }
 
     /// Returns whether the principal exists in the lost Region, but not on `side`.
@@ -243,7 +281,7 @@ impl Comparison<'_> {
     }
 
     /// Returns whether a side allows every request that the lost one does, whatever the probes have missed. That is so if
-    /// it allows all requests, or if it has the same rules.
+    /// it allows all requests, or if it has every Allow of the lost side and no further Deny.
     fn dispels(&self, doubt: &Doubt, side: &Side<'_>, operation: GrantOperation) -> bool {
         let mut keys = side
             .rules_for(operation)
@@ -252,13 +290,18 @@ impl Comparison<'_> {
             return true;
         }
         let (lost, region) = (&self.lost, side.member.region());
+        let [before, after] = [
+            rules_in(lost, operation, region),
+            rules_in(side, operation, region),
+        ];
         let needs_unknown_policy = side.actor.unknown_boundary.is_some()
             || side.actor.caller.account != side.member.key.account;
         !(*doubt == Doubt::Principal && needs_unknown_policy)
             && (lost.actor.id == side.actor.id || side.actor.is_service())
             && location_key(side, operation).is_none()
             && lost.facts() == side.facts()
-            && rules_in(lost, operation, region) == rules_in(side, operation, region)
+            && before.difference(&after).all(|(_, is_deny, ..)| *is_deny)
+            && after.difference(&before).all(|(_, is_deny, ..)| !is_deny)
     }
 }
 

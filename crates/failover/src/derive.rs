@@ -6,14 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_authz::PrincipalKind;
+use keyrum_authz::{PrincipalKind, matches_wildcards};
 use keyrum_types::{GrantOperation, KeySpec};
 
 use crate::probe::{Field, Probe, translate};
 use crate::rule::{Rule, Test};
 use crate::side::Side;
 use crate::values::{
-    OTHER, OTHER_ACCOUNT, Origin, may_overlap_partly, origin, parameter_values, samples,
+    OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, Origin, context_field, may_overlap_partly, origin,
+    parameter_values, samples,
 };
 
 /// The most combinations that are tried for one principal, key and operation.
@@ -30,6 +31,10 @@ pub(crate) enum Doubt {
     Combinations,
     /// Keyrum does not have the principal's policies.
     Principal,
+    /// The surviving Region allows the request for another AWS resource, which may be the standby.
+    Resource(String),
+    /// A recorded call had session policies, which the record omits.
+    SessionPolicy,
 }
 
 /// The requests to try.
@@ -135,11 +140,7 @@ impl Derivation<'_> {
         let (member, portable) = (self.lost.member, Field::Portable(test.key.clone()));
         match origin(&test.key) {
             Origin::Via => return Some(Field::Via),
-            Origin::Context => {
-                return Some(Field::Context(
-                    test.name["kms:EncryptionContext:".len()..].to_owned(),
-                ));
-            }
+            Origin::Context => return Some(context_field(test)),
             Origin::Location => return Some(Field::Local(test.key.clone())),
             Origin::Client | Origin::Organization | Origin::PrincipalTag => return Some(portable),
             Origin::Attestation => {
@@ -251,7 +252,34 @@ impl Derivation<'_> {
         values
     }
 
+    /// Respells each invented value that matches a pattern only by the accident of its letters, as with `*-*`.
+    fn add_spellings(&mut self) {
+        for (field, patterns) in &self.patterns {
+            let Some(values) = self.choices.get_mut(field) else {
+                continue;
+            };
+            let matched = |value: &str| {
+                Vec::from_iter(
+                    patterns
+                        .iter()
+                        .map(|pattern| matches_wildcards(pattern, value)),
+                )
+            };
+            for value in values.clone().into_iter().flatten() {
+                let spellings = OTHER_SPELLINGS
+                    .iter()
+                    .map(|spelling| value.replace(OTHER, spelling));
+                values.extend(
+                    spellings
+                        .filter(|other| matched(other) != matched(&value))
+                        .map(Some),
+                );
+            }
+        }
+    }
+
     fn finish(mut self) -> Probes {
+        self.add_spellings();
         let count = self
             .choices
             .values()

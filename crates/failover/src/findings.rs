@@ -7,6 +7,7 @@ use keyrum_types::Region;
 use crate::report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Source, Status};
 use crate::rule::Operations;
 use crate::text::{actions, capitalize, list};
+use crate::values::OTHER_ACCOUNT;
 
 const EXAMPLES_MAX: usize = 3;
 
@@ -122,7 +123,7 @@ fn finding(diagnosis: Diagnosis, affected: Affected) -> Finding {
         let others = (actions.len() > 1).then(|| format!(" (also {})", actions[1..].join(", ")));
         format!(
             "{} {verb} {} in {region}{}",
-            list(&principals),
+            list(&principals).replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts"),
             actions[0],
             others.unwrap_or_default()
         )

@@ -12,7 +12,8 @@ use keyrum_state::{Key, grant_operations_for};
 use keyrum_types::{GrantOperation, KeyState, Region};
 
 use crate::compare::{Cache, Comparison, Decision, Use};
-use crate::diagnose::access::{Causes, Denial, missing_identity, undecided};
+use crate::diagnose::access::{Causes, Denial, missing_identity};
+use crate::diagnose::doubt::undecided;
 use crate::diagnose::key::{no_replica, not_imported, unusable, wrong_alias};
 use crate::findings::{Diagnosis, Failure, Findings, unreachable};
 use crate::probe::{Probe, translate};
@@ -263,10 +264,9 @@ impl<'s> KeyCheck<'s> {
             .min_by_key(|(survivor, count)| (**count, survivor.obstacle.is_some()))
             .map(|(survivor, _)| survivor);
         let (mut indexes, mut reported) = (BTreeSet::new(), BTreeSet::new());
-        for attempt in failed
-            .iter()
-            .filter(|attempt| !selection.accepts(key, &attempt.comparison.lost.actor.name))
-        {
+        for attempt in failed.iter().filter(|attempt| {
+            !selection.accepts(key, &attempt.comparison.lost.actor.name, attempt.alias)
+        }) {
             // A doubt adds nothing if a request of the same principal and operations has failed.
             let is_first = reported.insert((
                 attempt.comparison.lost.actor.id,
@@ -288,35 +288,7 @@ impl<'s> KeyCheck<'s> {
         let complete = ranked().filter(|(_, count)| **count == 0 && !users.is_empty());
         let survivors =
             Vec::from_iter(complete.map(|(survivor, _)| survivor.member.region().clone()));
-        let (status, summary) = if check_state(state, key).is_err() {
-            (
-                Status::Unused,
-                format!("not in use: it is {}", state.effective_state(key)),
-            )
-        } else if users.is_empty() {
-            (
-                Status::Unused,
-                "not in use: none of the checked principals may use it".to_owned(),
-            )
-        } else if !failed.is_empty() {
-            (
-                Status::Accepted,
-                "accepted: not every use survives".to_owned(),
-            )
-        } else if survivors.is_empty() {
-            (
-                Status::Ok,
-                format!(
-                    "ok for {}, but no single Region serves all uses; see --to",
-                    describe(users)
-                ),
-            )
-        } else {
-            (
-                Status::Ok,
-                format!("ok in {}, for {}", list(&survivors), describe(users)),
-            )
-        };
+        let (status, summary) = self.verdict(users, &survivors, !failed.is_empty());
         let logical_id = || state.stacks().logical_id(&self.lost.arn).map(str::to_owned);
         KeyResult {
             arn: self.lost.arn.clone(),
@@ -334,6 +306,45 @@ impl<'s> KeyCheck<'s> {
             survivors,
             is_accepted: selection.accepts_key(key),
             findings: indexes.into_iter().collect(),
+        }
+    }
+
+    /// Returns the status and the summary of a key without findings.
+    fn verdict(
+        &self,
+        users: &[User<'_>],
+        survivors: &[Region],
+        has_failures: bool,
+    ) -> (Status, String) {
+        let (state, key) = (self.lost.site.state, self.lost.key);
+        if check_state(state, key).is_err() {
+            (
+                Status::Unused,
+                format!("not in use: it is {}", state.effective_state(key)),
+            )
+        } else if users.is_empty() {
+            (
+                Status::Unused,
+                "not in use: none of the checked principals may use it".to_owned(),
+            )
+        } else if has_failures {
+            (
+                Status::Accepted,
+                "accepted: not every use survives".to_owned(),
+            )
+        } else if survivors.is_empty() {
+            (
+                Status::Ok,
+                format!(
+                    "ok for {}, but no single Region serves all uses; see --to",
+                    describe(users)
+                ),
+            )
+        } else {
+            (
+                Status::Ok,
+                format!("ok in {}, for {}", list(survivors), describe(users)),
+            )
         }
     }
 

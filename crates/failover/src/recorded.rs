@@ -8,8 +8,13 @@ use keyrum_types::{GrantOperation, PrincipalName};
 use crate::probe::Probe;
 use crate::rule::Operations;
 
-/// One principal's requests for one key, each with the operations that used it.
-pub(crate) type Calls = BTreeMap<Probe, Operations>;
+/// One principal's requests for one key.
+#[derive(Default)]
+pub(crate) struct Calls {
+    /// Each request, with the operations that used it.
+    pub(crate) requests: BTreeMap<Probe, Operations>,
+    pub(crate) with_session_policy: Operations,
+}
 
 /// The calls that the check repeats in addition to the requests that it derives.
 #[derive(Default)]
@@ -66,7 +71,11 @@ impl RecordedCalls {
             .or_default()
             .entry(short_name(caller))
             .or_default();
-        *calls.entry(probe).or_default() |= Operations::from_iter([operation]);
+        let operations = Operations::from_iter([operation]);
+        *calls.requests.entry(probe).or_default() |= operations;
+        if decision.has_session_policy {
+            calls.with_session_policy |= operations;
+        }
     }
 
     pub(crate) fn of(&self, key_arn: &str, principal: &str) -> Option<&Calls> {

@@ -1,14 +1,14 @@
 //! Presents policy statements and grants in one form, the *rule*, with the values that their conditions name.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::{BitAnd, BitOrAssign, Sub};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use keyrum_authz::{PolicyKind, Statement};
 use keyrum_state::{Grant, StoredPolicy};
-use keyrum_types::GrantOperation;
+use keyrum_types::{GrantOperation, KeyId};
 use serde_json::Value;
 
 use crate::report::Place;
@@ -143,6 +143,8 @@ pub(crate) struct Rule {
     pub(crate) tests: Vec<Test>,
     /// The entries of `Resource`, or `None` if there is no such element.
     pub(crate) resources: Option<Vec<String>>,
+    /// The keys that `resources` names, if each entry ends with an ID. Scanning long lists would take quadratic time.
+    key_ids: Option<HashSet<KeyId>>,
     /// The lowercase condition keys that the statement uses as policy variables.
     pub(crate) variables: Vec<String>,
     pub(crate) has_variable_resource: bool,
@@ -200,6 +202,10 @@ impl Rule {
                 operations,
                 tests: tests_of(json),
                 resources: json.get("Resource").map(texts),
+                key_ids: items(&json["Resource"])
+                    .iter()
+                    .map(|arn| arn.as_str()?.rsplit_once(":key/")?.1.parse().ok())
+                    .collect(),
                 variables: variables_in(&conditions)
                     .chain(variables_in(&resources))
                     .collect(),
@@ -252,6 +258,7 @@ impl Rule {
             operations,
             tests,
             resources: None,
+            key_ids: None,
             variables: Vec::new(),
             has_variable_resource: false,
             meaning: ids.id(format!("{} {operations:?} {constraints:?}", grant.issuer)),
@@ -271,9 +278,11 @@ impl Rule {
         }
     }
 
-    pub(crate) fn may_cover(&self, key_arn: &str) -> bool {
-        self.statement()
-            .is_none_or(|statement| statement.may_cover_resource(key_arn))
+    pub(crate) fn may_cover(&self, id: KeyId, key_arn: &str) -> bool {
+        self.key_ids.as_ref().is_none_or(|ids| ids.contains(&id))
+            && self
+                .statement()
+                .is_none_or(|statement| statement.may_cover_resource(key_arn))
     }
 
     /// Returns the lowercase condition keys on which the rule depends.

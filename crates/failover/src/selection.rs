@@ -30,6 +30,8 @@ pub struct Request {
     pub operations: Vec<String>,
     /// The keys that may break.
     pub accept_keys: Vec<String>,
+    /// The aliases that need not work in another Region.
+    pub accept_aliases: Vec<String>,
     /// The principals whose uses may break.
     pub accept_principals: Vec<String>,
     /// The role that takes over from each of these roles.
@@ -118,6 +120,7 @@ pub(crate) struct Selection {
     principals: BTreeSet<String>,
     pub(crate) operations: Operations,
     accepted_keys: BTreeSet<KeyRef>,
+    accepted_aliases: BTreeSet<String>,
     accepted_principals: BTreeSet<String>,
     standby: BTreeMap<String, String>,
     /// Whether the request names the lost Region, and so the direction of `standby`.
@@ -162,6 +165,9 @@ impl Selection {
                 operations
             },
             accepted_keys: select_all(&request.accept_keys, keys)?,
+            accepted_aliases: select_all(&request.accept_aliases, |selector| {
+                select_aliases(selector, sites)
+            })?,
             accepted_principals: select_all(&request.accept_principals, principals)?,
             standby,
             has_direction: request.lose.is_some(),
@@ -180,8 +186,10 @@ impl Selection {
         self.accepted_keys.contains(&key.reference())
     }
 
-    pub(crate) fn accepts(&self, key: &Key, principal: &str) -> bool {
-        self.accepts_key(key) || self.accepted_principals.contains(principal)
+    pub(crate) fn accepts(&self, key: &Key, principal: &str, alias: Option<&String>) -> bool {
+        self.accepts_key(key)
+            || alias.is_some_and(|alias| self.accepted_aliases.contains(alias))
+            || self.accepted_principals.contains(principal)
     }
 
     /// Returns the principals that can make a principal's requests in a surviving Region, the expected one first.
@@ -266,6 +274,22 @@ fn select_keys(selector: &str, sites: &[Site<'_>]) -> Result<Vec<KeyRef>, CheckE
             similar => format!("did you mean {}?", similar.join(" or ")),
         };
         return Err(invalid(format!("{selector:?} matches no key; {hint}")));
+    }
+    Ok(found)
+}
+
+fn select_aliases(selector: &str, sites: &[Site<'_>]) -> Result<Vec<String>, CheckError> {
+    let aliases = sites.iter().flat_map(|site| {
+        site.state
+            .all_keys()
+            .flat_map(|key| site.state.aliases_of(key.reference(), None))
+    });
+    let names = aliases.map(|(name, _)| name.as_str().to_owned());
+    let found = Vec::from_iter(names.filter(|name| matches_wildcards(selector, name)));
+    if found.is_empty() {
+        return Err(invalid(format!(
+            "{selector:?} matches no alias; use alias/NAME"
+        )));
     }
     Ok(found)
 }

@@ -186,7 +186,7 @@ impl<'s> Side<'s> {
                 .map(|rule| (rule, PrincipalMatch::Direct)),
         );
         let rules = rules.filter(|(rule, named)| {
-            *named != PrincipalMatch::NoMatch && rule.may_cover(&member.arn)
+            *named != PrincipalMatch::NoMatch && rule.may_cover(member.key.id, &member.arn)
         });
         let rules = rules.map(|(rule, named)| (rule.clone(), named)).collect();
         Self {
@@ -310,7 +310,7 @@ impl<'s> Side<'s> {
             Some(statement) => self.inspect(probe, |request, owner| {
                 statement.covers_resource(request, owner)
             }),
-            None => rule.may_cover(&self.member.arn),
+            None => rule.may_cover(self.member.key.id, &self.member.arn),
         }
     }
 

@@ -14,7 +14,7 @@ use crate::rule::{Interner, Layer, Rule};
 use crate::text::list;
 
 /// The name of the session through which a role acts.
-const SESSION: &str = "failover";
+const SESSION: &str = crate::values::OTHER;
 
 /// A Region's state, with the principals that have been looked up in it.
 pub(crate) struct Site<'s> {

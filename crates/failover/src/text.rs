@@ -36,7 +36,11 @@ impl Report {
         }
         paragraphs.push(self.notes.clone());
         let join = |lines: &Vec<String>| {
-            String::from_iter(lines.iter().map(|line| escape_for_terminal(line) + "\n"))
+            String::from_iter(
+                lines
+                    .iter()
+                    .map(|line| escape_for_terminal(line).replace('\n', " ") + "\n"),
+            )
         };
         self.text = Vec::from_iter(
             paragraphs
@@ -66,6 +70,7 @@ impl Outage {
                 "no key is affected".to_owned()
             }
             _ if self.keys.is_empty() => "the result is unknown".to_owned(),
+            (0, 0) => "no key is known to survive".to_owned(),
             (0, 1) => format!("1 of {total} survives"),
             (0, ok) => format!("{ok} of {total} survive"),
             (1, _) => format!("1 of {total} breaks"),

@@ -3,10 +3,14 @@
 use keyrum_authz::matches_wildcards;
 use keyrum_types::{DataKeyPairSpec, GrantOperation, KeySpec, MessageType, Region};
 
+use crate::probe::Field;
 use crate::rule::Test;
 
 /// Stands for any text that no rule names.
 pub(crate) const OTHER: &str = "any-other";
+
+/// Replacements for [`OTHER`], which share no character with it or with each other.
+pub(crate) const OTHER_SPELLINGS: [&str; 3] = ["x", "q", "7"];
 
 /// Stands for any account that no rule names.
 pub(crate) const OTHER_ACCOUNT: &str = "999999999999";
@@ -79,6 +83,22 @@ pub(crate) fn origin(key: &str) -> Origin {
         }
         _ => Origin::Location,
     }
+}
+
+/// Returns the field that a test reads, if AWS services name their resource in it, as in `aws:s3:arn` or `SecretARN`.
+pub(crate) fn resource_field(test: &Test) -> Option<Field> {
+    match origin(&test.key) {
+        Origin::SourceArn => Some(Field::SourceArn),
+        Origin::Context if test.key.contains(":aws:") || test.key.ends_with("arn") => {
+            Some(context_field(test))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the field that a test of [`Origin::Context`] reads.
+pub(crate) fn context_field(test: &Test) -> Field {
+    Field::Context(test.name["kms:EncryptionContext:".len()..].to_owned())
 }
 
 /// Returns every value that an operation can give to a key of [`Origin::Parameter`].

@@ -43,6 +43,9 @@ pub struct CallDecision {
     pub read_mode: Option<ReadMode>,
     /// Whether that read saw the old state of a `lag` fault.
     pub lag: bool,
+    /// Whether session policies limited the caller.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_session_policy: bool,
     /// Why access was denied.
     pub denial: Option<Denial>,
     /// The record as lines of text, so that every tool words it alike. Only the call log fills it.
@@ -123,6 +126,7 @@ impl CallFacts {
             destination_key_arn: self.destination_key.map(arn),
             read_mode: self.read_mode(),
             lag: self.is_lagging(),
+            has_session_policy: !caller.details.session_policies.is_empty(),
             denial,
             summary: Vec::new(),
         }

@@ -1,10 +1,13 @@
 //! Runs the command on templates that each have one known mistake.
 
+use aws_sdk_kms::config::Credentials;
 use keyrum_tests::{combined_output, keyrum};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::{REGIONS, items, merged, policy, statement};
+use crate::drop_in::iam::{TRUST, credentials_in, iam, sts_as};
+use crate::drop_in::roles::call_as;
 use crate::drop_in::{ACCOUNT, control, small_cluster, write_file};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cdk-app");
@@ -93,6 +96,38 @@ async fn selectors_and_unreachable_regions_set_the_exit_status() {
     .await;
 }
 
+/// Catches a recorded call that counts as ok, although its session policy may name only the primary key.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_policy_is_unchecked() {
+    let dev = small_cluster(&["--seed-file", &format!("{EXAMPLE}/fixed.out")]).await;
+    iam(
+        &dev,
+        &format!("UpdateAssumeRolePolicy&RoleName=orders&PolicyDocument={TRUST}"),
+    )
+    .await;
+    let limit = policy(statement(
+        json!({ "Resource": "arn:aws:kms:us-east-1:*:*" }),
+    ));
+    let form = format!(
+        "AssumeRole&RoleArn=arn:aws:iam::{ACCOUNT}:role/orders&RoleSessionName=test&Policy={limit}"
+    );
+    let root = Credentials::new("test", "test", None, None, "tests");
+    let session = credentials_in(&sts_as(&dev, &root, REGIONS[0], &form).await.text());
+    let body = json!({ "KeyId": "alias/orders", "Plaintext": "c2VjcmV0" });
+    assert_eq!(
+        call_as(&dev, &session, REGIONS[0], "Encrypt", &body)
+            .await
+            .status,
+        200
+    );
+    expect(
+        &format!("--endpoint {}", dev.ready.endpoint),
+        3,
+        "had session policies",
+    )
+    .await;
+}
+
 /// Returns the cases by name. Each has a key, a replica, aliases and a role.
 ///
 /// `role` lists changes to a statement of the role for both keys, and `both`, `primary` and `replica` list further
@@ -118,6 +153,7 @@ fn cases() -> Value {
             when("ArnLike", "kms:EncryptionContext:aws:logs:arn", &arn),
         )
     };
+    let sns = |key: &str, value: &str| service("sns.amazonaws.com", when("StringLike", key, value));
     let via = when(
         "StringEquals",
         "kms:ViaService",
@@ -125,79 +161,44 @@ fn cases() -> Value {
     );
     let tags = json!({ "Tags": [{ "Key": "team", "Value": "red" }] });
     let ends = [
-        when("StringLike", tenant, "a*"),
+        when("StringLike", tenant, "b*"),
         deny(when("StringLike", tenant, "*z")),
     ];
-    let cases = [
-        ("harmless", json!({ "role": [{}], "key": tags })),
-        (
-            "disabled",
-            json!({ "role": [{}], "copy": { "Enabled": false }, "expect": { "key-state": "EnableKey" } }),
-        ),
-        (
-            "two",
-            json!({ "role": [east], "copy": { "Enabled": false }, "expect": { "key-state": "Disabled", "identity-policy": "Add arn:aws:kms:eu-west-1:*:key/mrk-" } }),
-        ),
-        (
-            "tag",
-            json!({ "role": [when("StringEquals", "aws:ResourceTag/team", "red")], "key": tags, "expect": { "tag": "team=red" } }),
-        ),
-        (
-            "noalias",
-            json!({ "role": [when("ForAnyValue:StringEquals", "kms:ResourceAliases", "alias/noalias")], "expect": { "alias-missing": "Create alias/noalias" } }),
-        ),
-        (
-            "via",
-            json!({ "role": [via], "expect": { "identity-policy": "Add s3.eu-west-1.amazonaws.com" } }),
-        ),
-        (
-            "anyvia",
-            json!({ "role": [when("StringLike", "kms:ViaService", "s3.*.amazonaws.com")] }),
-        ),
-        (
-            "logs",
-            json!({ "primary": [logs(REGIONS[0])], "replica": [logs(REGIONS[1])] }),
-        ),
-        (
-            "pasted",
-            json!({ "both": [logs(REGIONS[0])], "expect": { "key-policy": "logs.eu-west-1.amazonaws.com" } }),
-        ),
-        (
-            "topic",
-            json!({ "both": [service("sns.amazonaws.com", when("ArnLike", "aws:SourceArn", "arn:aws:sns:us-east-1:*:*"))], "expect": { "key-policy": "Add arn:aws:sns:eu-west-1:*:*" } }),
-        ),
-        (
-            "region",
-            json!({ "role": [{}], "both": [deny(when("StringNotEquals", "aws:RequestedRegion", "us-east-1"))], "expect": { "key-policy": "Add eu-west-1" } }),
-        ),
-        (
-            "variable",
-            json!({ "role": [merged(when("StringEquals", tenant, "${aws:PrincipalAccount}"), &east)], "expect": { "identity-policy": "to Resource" } }),
-        ),
-        (
-            "algorithm",
-            json!({ "key": { "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" }, "role": [merged(when("StringEquals", "kms:MessageType", "DIGEST"), &east)], "expect": { "identity-policy": "cannot Sign" } }),
-        ),
-        (
-            "vpc",
-            json!({ "role": [when("StringEquals", "aws:SourceVpce", "vpce-1")], "expect": { "condition": "aws:SourceVpce" } }),
-        ),
-        ("sameends", json!({ "role": [ends[0]], "both": [ends[1]] })),
-        (
-            "ends",
-            json!({ "role": [ends[0]], "replica": [ends[1]], "expect": { "condition": "role/ends", "key-policy": ":root" } }),
-        ),
-        (
-            "stranger",
-            json!({ "both": [{ "Principal": { "AWS": "arn:aws:iam::111122223333:role/x" } }], "expect": { "unknown-policy": "role/x" } }),
-        ),
-        ("active", json!({ "role": [east] })),
-        (
-            "unready",
-            json!({ "role": [{}], "expect": { "identity-policy": "Allow kms:Decrypt" } }),
-        ),
-    ];
-    Value::from_iter(cases)
+    json!({
+        "harmless": { "role": [{}], "key": tags },
+        "disabled": { "role": [{}], "copy": { "Enabled": false }, "expect": { "key-state": "EnableKey" } },
+        "two": { "role": [east], "copy": { "Enabled": false },
+            "expect": { "key-state": "Disabled", "identity-policy": "Add arn:aws:kms:eu-west-1:*:key/mrk-" } },
+        "tag": { "role": [when("StringEquals", "aws:ResourceTag/team", "red")], "key": tags,
+            "expect": { "tag": "team=red" } },
+        "noalias": { "role": [when("ForAnyValue:StringEquals", "kms:ResourceAliases", "alias/noalias")],
+            "expect": { "alias-missing": "Create alias/noalias" } },
+        "via": { "role": [via], "expect": { "identity-policy": "Add s3.eu-west-1.amazonaws.com" } },
+        "anyvia": { "role": [when("StringLike", "kms:ViaService", "s3.*.amazonaws.com")] },
+        "logs": { "primary": [logs(REGIONS[0])], "replica": [logs(REGIONS[1])] },
+        "pasted": { "both": [logs(REGIONS[0])], "expect": { "key-policy": "logs.eu-west-1.amazonaws.com" } },
+        "topic": { "both": [service("sns.amazonaws.com", when("ArnLike", "aws:SourceArn", "arn:aws:sns:us-east-1:*:*"))],
+            "expect": { "key-policy": "Add arn:aws:sns:eu-west-1:*:*" } },
+        "region": { "role": [{}], "both": [deny(when("StringNotEquals", "aws:RequestedRegion", "us-east-1"))],
+            "expect": { "key-policy": "Add eu-west-1" } },
+        "variable": { "role": [merged(when("StringEquals", tenant, "${aws:PrincipalAccount}"), &east)],
+            "expect": { "identity-policy": "to Resource" } },
+        "algorithm": { "key": { "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" }, "role": [merged(when("StringEquals", "kms:MessageType", "DIGEST"), &east)],
+            "expect": { "identity-policy": "cannot Sign" } },
+        "vpc": { "role": [when("StringEquals", "aws:SourceVpce", "vpce-1")],
+            "expect": { "condition": "aws:SourceVpce" } },
+        "dash": { "primary": [sns(tenant, "*")], "replica": [sns(tenant, "*-*")],
+            "expect": { "key-policy": "*-*" } },
+        "renamed": { "primary": [sns("aws:SourceArn", "arn:aws:s3:::east")], "replica": [sns("aws:SourceArn", "arn:aws:s3:::west")],
+            "expect": { "condition": "is the standby" } },
+        "sameends": { "role": [ends[0]], "both": [ends[1]] },
+        "ends": { "role": [ends[0]], "replica": [ends[1]],
+            "expect": { "condition": "role/ends", "key-policy": ":root" } },
+        "stranger": { "both": [{ "Principal": { "AWS": "arn:aws:iam::111122223333:role/x" } }],
+            "expect": { "unknown-policy": "role/x" } },
+        "active": { "role": [east] },
+        "unready": { "role": [{}], "expect": { "identity-policy": "Allow kms:Decrypt" } },
+    })
 }
 
 /// Returns the templates of the two Regions.
@@ -211,7 +212,7 @@ fn templates(cases: &Value) -> [Value; 2] {
             .replace("KEY", key)
             .parse()
             .unwrap();
-        let trust: Value = crate::drop_in::iam::TRUST.parse().unwrap();
+        let trust: Value = TRUST.parse().unwrap();
         resource(
             "IAM::Role",
             json!({ "RoleName": name, "AssumeRolePolicyDocument": trust, "Policies": [{ "PolicyName": "p", "PolicyDocument": document }] }),
@@ -301,6 +302,12 @@ async fn each_cause_is_one_finding() {
         }
         assert!(expected.is_empty(), "{name}");
     }
+    expect(
+        &format!("{line} --key alias/noalias --principal {ACCOUNT}:root --accept-alias alias/no*"),
+        0,
+        "1 accepted",
+    )
+    .await;
     // The standby's work also returns to its role.
     expect(
         &format!("{line} --key alias/active"),

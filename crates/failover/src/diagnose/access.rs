@@ -9,7 +9,6 @@ use keyrum_types::GrantOperation;
 use serde_json::json;
 
 use super::key::wrong_alias;
-use crate::derive::Doubt;
 use crate::findings::{Diagnosis, Fix};
 use crate::probe::{Probe, translate};
 use crate::report::{Cause, Place};
@@ -125,7 +124,10 @@ impl Denial<'_> {
                 Some(self.side.member.arn.clone()),
             ),
             None => (
-                Fix::Text("Remove that Deny, or exempt this use from it.".to_owned()),
+                Fix::Text(format!(
+                    "Exempt this use from that Deny. If nobody needs it, deny it in {} too.",
+                    self.lost.member.region()
+                )),
                 None,
             ),
         };
@@ -227,7 +229,7 @@ impl Denial<'_> {
         let operations =
             Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
         let reason = format!(
-            "In {}, {} allows it. Grants are not replicated.",
+            "In {}, {} allows it. No grant on the surviving key does.",
             self.lost.member.region(),
             model.title
         );
@@ -249,7 +251,8 @@ impl Denial<'_> {
         let same = allows().find(|rule| model.is_some_and(|model| model.place == rule.place));
         let similar = || {
             allows().find(|rule| {
-                rule.may_cover(&side.member.arn) || rule.may_cover(&self.lost.member.arn)
+                rule.may_cover(side.member.key.id, &side.member.arn)
+                    || rule.may_cover(self.lost.member.key.id, &self.lost.member.arn)
             })
         };
         if let Some(rule) = same.or_else(similar) {
@@ -291,7 +294,7 @@ impl Denial<'_> {
             let fix = match value {
                 Some(_) => Fix::AddTo(format!("the values of {}", test.name)),
                 None => Fix::Text(format!(
-                    "Remove that condition, or widen it to the requests that {} allows.",
+                    "Widen that condition. If nobody needs this use, add the condition in {} too.",
                     self.lost.member.region()
                 )),
             };
@@ -415,109 +418,13 @@ pub(crate) fn missing_identity(side: &Side<'_>) -> Diagnosis {
     )
 }
 
-/// Describes a use that `side` neither allows nor denies for certain.
-pub(crate) fn undecided(
-    lost: &Side<'_>,
+pub(super) fn diagnosis(
     side: &Side<'_>,
-    operation: GrantOperation,
-    doubt: &Doubt,
+    cause: Cause,
+    place: Place,
+    reason: String,
+    fix: Fix,
 ) -> Diagnosis {
-    let region = side.member.region();
-    let about_key = |key: &str, problem: &str| {
-        let mut rules = side
-            .rules_for(operation)
-            .chain(lost.rules_for(operation))
-            .map(|(rule, _)| rule);
-        let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
-            return (
-                Place::of(&side.member.arn),
-                format!("A policy depends on {key}, {problem}."),
-            );
-        };
-        let name = rule
-            .tests
-            .iter()
-            .find(|test| test.key == key)
-            .map_or(key, |test| &test.name);
-        (
-            rule.place.clone(),
-            format!("{} depends on {name}, {problem}.", rule.title),
-        )
-    };
-    let same_rules = "Use the same conditions in both Regions".to_owned();
-    let ((place, reason), fix) = match doubt {
-        Doubt::Location(key) => (
-            about_key(key, "whose value after a failover is unknown"),
-            format!("Confirm that it admits the clients of {region}"),
-        ),
-        Doubt::Values(key) => (
-            about_key(key, "and not every value that matters can be derived"),
-            same_rules,
-        ),
-        Doubt::Combinations => {
-            let reason = "The conditions have too many combinations to try.".to_owned();
-            ((Place::of(&side.member.arn), reason), same_rules)
-        }
-        Doubt::Principal => {
-            let (reason, fix) = match side
-                .actor
-                .unknown_boundary
-                .as_ref()
-                .or(lost.actor.unknown_boundary.as_ref())
-            {
-                Some(arn) => (
-                    format!("Keyrum does not have the permissions boundary {arn}."),
-                    "Use a copy of that policy",
-                ),
-                None if let Some(rule) = naming_rule(lost, operation)
-                    .filter(|_| naming_rule(side, operation).is_none()) =>
-                {
-                    (
-                        format!(
-                            "{} names it, but in {region} it needs a policy of its own, which Keyrum does not have.",
-                            rule.title
-                        ),
-                        "Give it the same permission on both keys, define it",
-                    )
-                }
-                None => (
-                    format!("Keyrum does not have the policies of {}.", side.actor.name),
-                    "Define it in a template, an identity file or the IAM API",
-                ),
-            };
-            ((Place::of(&side.actor.name), reason), fix.to_owned())
-        }
-    };
-    let cause = if *doubt == Doubt::Principal {
-        Cause::UnknownPolicy
-    } else {
-        Cause::Condition
-    };
-    let conjunction = if matches!(doubt, Doubt::Location(_)) {
-        "and then"
-    } else {
-        "or"
-    };
-    diagnosis(
-        side,
-        cause,
-        place,
-        reason,
-        Fix::Text(format!("{fix}, {conjunction} use --accept-principal.")),
-    )
-}
-
-/// Returns a rule of the key that allows an operation to the principal itself, and not only to its account.
-fn naming_rule<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a Rule> {
-    let mut allows = side
-        .rules_for(operation)
-        .filter(|(rule, _)| rule.layer == Layer::Key && !rule.is_deny);
-    allows
-        .find(|(_, named)| *named > PrincipalMatch::Account)
-        .map(|(rule, _)| rule)
-}
-
-fn diagnosis(side: &Side<'_>, cause: Cause, place: Place, reason: String, fix: Fix) -> Diagnosis {
     Diagnosis {
         cause,
         region: Some(side.member.region().clone()),

@@ -143,7 +143,9 @@ pub(crate) fn wrong_alias(lost: &Member<'_>, member: &Member<'_>, alias: &str) -
                 "The alias in {} is not replicated with its key.",
                 lost.region()
             ),
-            fix: Fix::Text(format!("Create {alias} in {region}, with the target {id}.")),
+            fix: Fix::Text(format!(
+                "Create {alias} in {region} with the target {id}, or use --accept-alias."
+            )),
         },
     }
 }

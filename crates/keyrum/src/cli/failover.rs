@@ -46,6 +46,9 @@ pub(crate) struct FailoverCheck {
     /// Accept that this key breaks, for example because it is regional on purpose
     #[arg(long, value_name = "KEY")]
     pub(crate) accept_key: Vec<String>,
+    /// Accept that this alias does not fail over, because each Region has its own. Its key is still checked
+    #[arg(long, value_name = "ALIAS")]
+    pub(crate) accept_alias: Vec<String>,
     /// Accept that this principal's uses break, or cannot be checked
     #[arg(long, value_name = "NAME")]
     pub(crate) accept_principal: Vec<String>,

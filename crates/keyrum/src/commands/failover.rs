@@ -43,6 +43,7 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
         principals: args.principal,
         operations: args.operation,
         accept_keys: args.accept_key,
+        accept_aliases: args.accept_alias,
         accept_principals: args.accept_principal,
         standby: args.standby.iter().cloned().collect(),
     };

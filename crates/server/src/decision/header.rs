@@ -74,6 +74,7 @@ impl CallFacts {
         if self.is_lagging()
             || self.destination_key.is_some()
             || caller.undeclared_role().is_some()
+            || !caller.details.session_policies.is_empty()
             || has(VIA_SERVICE)
             || has(SOURCE_ARN)
         {

@@ -1,0 +1,124 @@
+//! Explains a use that the check cannot decide.
+
+use keyrum_authz::PrincipalMatch;
+use keyrum_types::GrantOperation;
+
+use super::access::diagnosis;
+use crate::derive::Doubt;
+use crate::findings::{Diagnosis, Fix};
+use crate::report::{Cause, Place};
+use crate::rule::{Layer, Rule};
+use crate::side::Side;
+
+/// Describes a use that `side` neither allows nor denies for certain.
+pub(crate) fn undecided(
+    lost: &Side<'_>,
+    side: &Side<'_>,
+    operation: GrantOperation,
+    doubt: &Doubt,
+) -> Diagnosis {
+    let region = side.member.region();
+    let about_key = |key: &str, problem: &str| {
+        let mut rules = side
+            .rules_for(operation)
+            .chain(lost.rules_for(operation))
+            .map(|(rule, _)| rule);
+        let Some(rule) = rules.find(|rule| rule.condition_keys().any(|other| other == key)) else {
+            return (
+                Place::of(&side.member.arn),
+                format!("A policy depends on {key}, {problem}."),
+            );
+        };
+        let name = rule
+            .tests
+            .iter()
+            .find(|test| test.key == key)
+            .map_or(key, |test| &test.name);
+        (
+            rule.place.clone(),
+            format!("{} depends on {name}, {problem}.", rule.title),
+        )
+    };
+    let same_rules = "Use the same conditions in both Regions".to_owned();
+    let ((place, reason), fix) = match doubt {
+        Doubt::Location(key) => (
+            about_key(key, "whose value after a failover is unknown"),
+            format!("Confirm that it admits the clients of {region}"),
+        ),
+        Doubt::Values(key) => (
+            about_key(key, "and not every value that matters can be derived"),
+            same_rules,
+        ),
+        Doubt::Combinations => {
+            let reason = "The conditions have too many combinations to try.".to_owned();
+            ((Place::of(&side.member.arn), reason), same_rules)
+        }
+        Doubt::Resource(key) => (
+            about_key(
+                key,
+                "and names another resource than the lost Region's rules",
+            ),
+            "Confirm that this resource is the standby".to_owned(),
+        ),
+        Doubt::SessionPolicy => {
+            let reason = "A recorded call had session policies, which the record omits.".to_owned();
+            (
+                (Place::of(&side.actor.name), reason),
+                format!("Confirm that they cover the key's ARN in {region}"),
+            )
+        }
+        Doubt::Principal => {
+            let (reason, fix) = unknown_policy(lost, side, operation);
+            ((Place::of(&side.actor.name), reason), fix.to_owned())
+        }
+    };
+    let (cause, conjunction) = match doubt {
+        Doubt::Location(_) | Doubt::Resource(_) => (Cause::Condition, "and then"),
+        Doubt::Values(_) | Doubt::Combinations => (Cause::Condition, "or"),
+        Doubt::SessionPolicy => (Cause::UnknownPolicy, "and then"),
+        Doubt::Principal => (Cause::UnknownPolicy, "or"),
+    };
+    let fix = Fix::Text(format!("{fix}, {conjunction} use --accept-principal."));
+    diagnosis(side, cause, place, reason, fix)
+}
+
+/// Returns the reason and the fix for a principal whose policies Keyrum does not have.
+fn unknown_policy(
+    lost: &Side<'_>,
+    side: &Side<'_>,
+    operation: GrantOperation,
+) -> (String, &'static str) {
+    if let Some(arn) = side
+        .actor
+        .unknown_boundary
+        .as_ref()
+        .or(lost.actor.unknown_boundary.as_ref())
+    {
+        let reason = format!("Keyrum does not have the permissions boundary {arn}.");
+        return (reason, "Use a copy of that policy");
+    }
+    match (naming_rule(lost, operation), naming_rule(side, operation)) {
+        (Some(rule), None) => (
+            format!(
+                "{} names it, but in {} it needs a policy of its own, which Keyrum does not have.",
+                rule.title,
+                side.member.region()
+            ),
+            "Give it the same permission on both keys, define it",
+        ),
+        _ => (
+            format!("Keyrum does not have the policies of {}.", side.actor.name),
+            "Define it in a template, an identity file or the IAM API",
+        ),
+    }
+}
+
+/// Returns a rule of the key that allows an operation to the principal itself, and not only to its account.
+fn naming_rule<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a Rule> {
+    let mut allows = side
+        .rules_for(operation)
+        .filter(|(rule, _)| rule.layer == Layer::Key && !rule.is_deny);
+    allows
+        .find(|(_, named)| *named > PrincipalMatch::Account)
+        .map(|(rule, _)| rule)
+}
