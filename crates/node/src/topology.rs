@@ -54,7 +54,7 @@ pub struct Topology {
     #[serde(default = "default_bind")]
     pub bind: IpAddr,
     /// The AWS account of a caller whose access key id is neither declared nor itself a 12-digit account id, and of the
-    /// seed files. Default: `"000000000000"`.
+    /// seed files.
     #[serde(default = "default_account", deserialize_with = "from_text")]
     pub account: AccountId,
     /// Which access keys the cluster accepts. `"declared"` requires `identities`.

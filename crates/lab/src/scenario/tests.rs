@@ -400,7 +400,7 @@ fn each_execution_mode_accepts_only_the_settings_that_it_supports() {
             true,
             false,
         ),
-        ("[topology]\nregions = [\"ap-south-1\"]", false, true),
+        ("[topology]\nregions = [\"ap-south-1\"]", true, true),
         ("[[workload]]\nkind = \"sessions\"", true, true),
         (
             "[[workload]]\nkind = \"grants\"\nreads = \"local\"\nnode = \"leader\"",

@@ -64,7 +64,7 @@ pub struct Topology {
     /// Enforces every account, as `--enforce-iam` does.
     #[serde(default)]
     enforce_iam: bool,
-    /// The AWS account of the seed files, of the workloads, and of callers that name none. Default: `"000000000000"`.
+    /// The AWS account of the seed files, of the workloads, and of callers that name none.
     #[serde(default = "default_account", deserialize_with = "from_text")]
     account: AccountId,
     /// Whether `propagation_delay` hides earlier writes from writes too.
