@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("explorer", &["lab"]),
     ("operator", &["control"]),
     ("sim", &["lab", "operator"]),
-    ("emulator", &["control"]),
+    ("emulator", &["operator"]),
     ("keyrum", &["sim", "console", "emulator", "explorer"]),
     ("tests", &["keyrum", "prerequisites", "reference"]),
     ("benches", &["keyrum"]),
