@@ -36,7 +36,7 @@ const EXPECTED_CHECKS: [(&str, &str); 24] = [
     ("external-key-shared", "key-stores"),
     ("clock-goes-back", "clock"),
     ("loss-ignored", "replicas-agree"),
-    ("silence-trusted", "healed"),
+    ("silence-trusted", "ready"),
     ("folder-shared", "run"),
     ("old-messages-dropped", "channels"),
     ("renewal-unseen", "healed"),
