@@ -68,11 +68,10 @@ fn run(dev: &Dev, line: &str) -> (bool, String) {
 }
 
 async fn kms(dev: &Dev, operation: &str, body: Value) -> Value {
-    RawRequest::kms(operation, body.to_string())
-        .send(&dev.ready.endpoint)
-        .await
-        .unwrap()
-        .json()
+    let request = RawRequest::kms(operation, body.to_string());
+    let response = request.send(&dev.ready.endpoint).await.unwrap();
+    // An operation without output has an empty body.
+    serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
 /// Catches an edit that is not reported, that applies without the flag or not with it, and an update that loses key
@@ -119,7 +118,10 @@ async fn every_edit_is_reported_and_applied_on_request() {
         ] {
             assert!(output.contains(expected), "{expected}: {output}");
         }
-        for line in ["policy explain App Encrypt Key", "identity show OldRole"] {
+        for line in [
+            "policy explain App Encrypt Key --check",
+            "identity show OldRole",
+        ] {
             assert_eq!(run(&dev, line).0, flags.is_empty(), "{line}");
         }
         stop(dev).await;

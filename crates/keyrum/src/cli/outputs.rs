@@ -94,7 +94,7 @@ impl NamedFiles {
         for (flag, file) in &self.outputs {
             if let Some(problem) = self.problem(flag, file) {
                 return Err(format!(
-                    "--{flag} {}: {problem}; nothing was started. This flag names a file to write, so choose another path",
+                    "--{flag} {}: {problem}; nothing was started. This flag names an output, so specify another file with --{flag}",
                     file.display()
                 ));
             }

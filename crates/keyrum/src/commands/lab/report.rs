@@ -38,13 +38,6 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
         output::print_file(&html)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if out == *file {
-        return Err(format!(
-            "the report would overwrite the history {}; specify another file with --output",
-            file.display()
-        )
-        .into());
-    }
     write_atomically(&out, &html).map_err(|error| {
         format!(
             "cannot write {}: {error}; specify another file with --output",
