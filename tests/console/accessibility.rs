@@ -98,7 +98,12 @@ async fn every_view_fits_its_window_and_passes_axe() {
         ),
         ("what-if", "", &["Ask what if"], "Equivalent command"),
         ("keys", "#/keys", &[], "Updating"),
-        ("families", "#/families", &[], "Waiting for eu-west-1"),
+        (
+            "families",
+            "#/families",
+            &["Breaks: alias/orders", "Options"],
+            "Waiting for eu-west-1",
+        ),
         ("stores", "#/stores", &[], "The connection failed"),
         (
             "store-dialog",

@@ -94,7 +94,7 @@ async fn views_follow_another_client() {
     page.go("#/families");
     page.expect_text("no multi-Region keys").await;
     other_client.create_family().await;
-    page.expect_text("In sync").await;
+    page.expect_text("Key material in sync").await;
 
     page.go(&key_address(&id));
     page.expect_text_in(".title", "Enabled").await;

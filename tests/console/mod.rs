@@ -8,6 +8,7 @@ mod commands;
 mod concurrent_writes;
 mod decisions;
 mod external_material;
+mod failover;
 mod faults;
 mod keys;
 mod live_updates;
@@ -350,7 +351,7 @@ async fn the_primary_moves_to_another_region() {
     page.go(&format!("#/keys/eu-west-1/{ACCOUNT}/{id}"));
     page.expect_text("eu-west-1 primary").await;
     page.go("#/families/us-east-1");
-    page.expect_text("In sync").await;
+    page.expect_text("Key material in sync").await;
     let primary = "document.querySelector('[data-member=\"eu-west-1\"] .primary') !== null";
     page.wait_until("the primary", primary).await;
 

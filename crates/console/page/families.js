@@ -1,6 +1,7 @@
-// The Families page: each multi-Region key's role and state in every Region, and the steps that are still pending.
+// The Families page: the failover check, and each multi-Region key's role, state and pending steps in every Region.
 
 import { fill, h, redraw } from './dom.js';
+import { failoverSection } from './failover.js';
 import { keyAddress } from './route.js';
 import { emptyRow, searchBar, table } from './search.js';
 import { show } from './server.js';
@@ -60,7 +61,7 @@ function row(key, region, pages) {
   const steps = unknown.includes(region) ? [`${region} is unavailable`] : nextSteps(members, unknown);
   const refused = [...members.values()].find(({ family }) => family?.refused)?.family.refused;
   const status = regions.some(isLoading) ? h('span', { class: 'soft' }, 'Loading…')
-    : steps.length ? steps.map((step) => h('p', null, step)) : h('span', { class: 'soft' }, members.size > 1 ? 'In sync' : 'No replica');
+    : steps.length ? steps.map((step) => h('p', null, step)) : h('span', { class: 'soft' }, members.size > 1 ? 'Key material in sync' : 'No replica');
   return h('tr', null,
     h('th', { scope: 'row' }, h('a', { href: keyAddress(region, key.account, key.id) }, key.aliases[0] ?? key.id), key.aliases.length > 0 && h('code', { class: 'id' }, key.id)),
     h('td', null, key.account),
@@ -120,7 +121,9 @@ export function familiesView(main, route) {
     }, signal);
   });
   fill(main,
-    h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, `Families in ${region}`)),
-    h('p', { class: 'soft about' }, 'A family is a multi-Region primary key together with its replicas, which share its key material. This table shows the state that each Region has recorded. Open a key to see the messages between its Regions.'),
+    h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Families')),
+    failoverSection(route),
+    h('h2', null, `Families in ${region}`),
+    h('p', { class: 'soft about' }, 'A family is a multi-Region primary key together with its replicas, which share its key material, but not its policy, grants or aliases. This table shows the state that each Region has recorded. Open a key to see the messages between its Regions.'),
     bar.element, failure, list);
 }

@@ -13,7 +13,7 @@ import { leaderOf, roleOf } from './health.js';
  *   startable_regions?: string[] }} Minutes
  *
  * One holder's part of an active fault. `with` names the other ends of a network fault, and `summary` describes all parts.
- * @typedef {{ node: string, summary: string, number: number, kind: string, with: string | { these: string[] } | null }} Fault
+ * @typedef {{ node: string, what: string, summary: string, number: number, kind: string, with: string | { these: string[] } | null }} Fault
  *
  * The requests of one second. `half_ms` is their p50 latency, and `most_ms` their p99.
  * @typedef {{ at_ms: number, done: number, refused: number, failed: number, half_ms: number | null, most_ms: number | null }} Second

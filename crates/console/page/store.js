@@ -114,6 +114,9 @@ const RETRY_MS = 1500;
 /** The shortest pause between two loads of a query while its Regions keep changing. */
 const PAUSE_MS = 400;
 
+/** An expensive query pauses for this many times as long as it took. */
+const EXPENSIVE_PAUSE_FACTOR = 4;
+
 /**
  * @template T
  * @typedef {object} Query
@@ -121,6 +124,7 @@ const PAUSE_MS = 400;
  * @property {(signal: AbortSignal) => Promise<T>} load
  * @property {boolean} [needsQuorum] whether it fails at once while one of `regions` is unavailable
  * @property {(signal: AbortSignal) => Promise<string>} [version] a cheap check: `load` is skipped while this returns the same
+ * @property {boolean} [isExpensive] whether a load can keep the server busy for seconds
  * @property {(value: T) => boolean} [changesWithTime] whether a value can change without a log entry
  */
 
@@ -137,7 +141,7 @@ const PAUSE_MS = 400;
  * @param {(result: Result<T>) => void} onResult
  * @param {AbortSignal} signal
  */
-export function watch({ regions, load, needsQuorum, version, changesWithTime }, onResult, signal) {
+export function watch({ regions, load, needsQuorum, version, isExpensive, changesWithTime }, onResult, signal) {
   /** @type {Result<T>} */
   let result = {};
   let [loaded, loadedVersion, reported] = ['', '', ''];
@@ -179,7 +183,8 @@ export function watch({ regions, load, needsQuorum, version, changesWithTime }, 
       }, RETRY_MS);
     }
     // A slow query pauses longer, so that an open page cannot keep a busy Region busier.
-    const pause = generation === startedIn ? Math.max(PAUSE_MS, Math.min(performance.now() - began, RETRY_MS)) : 0;
+    const took = performance.now() - began;
+    const pause = generation === startedIn ? Math.max(PAUSE_MS, isExpensive ? took * EXPENSIVE_PAUSE_FACTOR : Math.min(took, RETRY_MS)) : 0;
     setTimeout(() => {
       busy = false;
       update();

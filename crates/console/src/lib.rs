@@ -90,6 +90,7 @@ const FILES: &[(&str, &str)] = page_files![
     "dom.js",
     "draft.js",
     "encrypt.js",
+    "failover.js",
     "families.js",
     "faults.js",
     "format.js",
@@ -379,7 +380,7 @@ impl Console {
                     .replace(TOKEN_PLACEHOLDER, &self.page_token)
                     .replace(ACCESS_MODE_PLACEHOLDER, access_mode)
             }
-            name => minify(FILES.iter().find(|(known, _)| *known == name)?.1),
+            name => served_text(name, FILES.iter().find(|(known, _)| *known == name)?.1),
         };
         let content_type = match name.rsplit_once('.') {
             Some((_, "js")) => "text/javascript; charset=utf-8",
@@ -411,6 +412,34 @@ impl Console {
 
 fn query_parameters(parts: &Parts) -> BTreeMap<String, String> {
     form_pairs(parts.uri.query().unwrap_or_default()).collect()
+}
+
+/// Returns a frontend file as the browser receives it.
+fn served_text(name: &str, source: &str) -> String {
+    match name.rsplit_once('.') {
+        Some((_, "js")) => remove_spaces(&minify(source)),
+        _ => minify(source),
+    }
+}
+
+/// Removes the spaces around a script's punctuation. It skips strings, and leaves the rest of a line alone once a
+/// template or a regular expression may have started, because finding their ends would take a parser.
+fn remove_spaces(script: &str) -> String {
+    static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r#"'(?:\\.|[^'\\])*'|[`"/].*| *(?:=>|[,;{}()=?:|&]) *"#)
+            .expect("the pattern is a valid regular expression")
+    });
+    let (mut compact, mut is_in_template) = (String::new(), false);
+    for line in script.split_inclusive('\n') {
+        let mut copied = 0;
+        for token in TOKENS.find_iter(line).take_while(|_| !is_in_template) {
+            compact.extend([&line[copied..token.start()], token.as_str().trim()]);
+            copied = token.end();
+        }
+        compact += &line[copied..];
+        is_in_template ^= line.matches('`').count() % 2 == 1;
+    }
+    compact
 }
 
 /// Removes indentation and comments, including JSDoc type annotations, from a frontend file.
@@ -467,7 +496,9 @@ mod tests {
     /// indentation.
     #[test]
     fn the_page_is_small() {
-        let files = FILES.iter().map(|(_, text)| minify(text).len());
+        let files = FILES
+            .iter()
+            .map(|(name, text)| served_text(name, text).len());
         let total_bytes = files.sum::<usize>() + INDEX_HTML.len();
         assert!(
             total_bytes < 230_000,
@@ -475,5 +506,13 @@ mod tests {
         );
         let text = "/** @param {string} a */\nconst f = (/** @type {any} */ a) => {\n  // Why.\n  g('b://c'); };\n";
         assert_eq!(minify(text), "const f = (a) => {\ng('b://c'); };");
+    }
+
+    /// Catches the removal of a space from a string, a template or a regular expression.
+    #[test]
+    fn literals_keep_their_spaces() {
+        let script = "f(a, 'b\\', c', /d, e/);\ng = `h, i\nj, k`;\nl = m;";
+        let compact = "f(a,'b\\', c',/d, e/);\ng=`h, i\nj, k`;\nl=m;";
+        assert_eq!(remove_spaces(script), compact);
     }
 }

@@ -1,0 +1,208 @@
+// The result of `keyrum failover check` as a grid: one row per key, and one column per Region that could be lost.
+
+import { keyrumCommand } from './commands.js';
+import { h, redraw, setText } from './dom.js';
+import { count } from './format.js';
+import { keyAddress, saveParameters } from './route.js';
+import { emptyRow, table } from './search.js';
+import { RequestError, requestError, show } from './server.js';
+import { watch } from './store.js';
+import { commandBox, facts, field, queryError } from './widgets.js';
+
+/** @import { Route } from './route.js' */
+/** @import { Result } from './store.js' */
+
+/**
+ * @typedef {{ status: string, problem: string, reason: string, fix: string }} Finding
+ *
+ * What an outage does to one key. `findings` holds indexes into the outage's findings.
+ * @typedef {{ key_id: string, account: string, name: string, status: string, summary: string, findings: number[] }} Verdict
+ *
+ * @typedef {{ lost: string, summary: string, keys: Verdict[], findings: Finding[] }} Outage
+ * @typedef {{ regions: string[], outages: Outage[], unreachable: { region: string, error: string }[], notes: string[] }} Report
+ *
+ * A key with its verdict for each lost Region. It is named after, and links to, its member in `region`.
+ * @typedef {{ id: string, key: Verdict, region: string, verdicts: Map<string, Verdict> }} Row
+ */
+
+/** The label and the color of each status, from the worst to the best. @type {Record<string, [string, string]>} */
+const STATUSES = {
+  broken: ['Breaks', 'bad'], unchecked: ['Unchecked', 'pending'], ok: ['Survives', 'good'], accepted: ['Accepted', 'idle'], unused: ['Unused', 'idle'],
+};
+
+/** The flag, label and example of each option. */
+const OPTIONS = [
+  ['accept-key', 'Keys that may break', 'alias/cache-*'],
+  ['accept-alias', 'Aliases that may differ', 'alias/replica-*'],
+  ['accept-principal', 'Principals that may break', 'role/batch'],
+  ['standby', 'Standby roles', 'role/app=role/app-standby'],
+];
+
+/** How many rows the grid has at first, and how many each click adds. */
+const [ROWS_FIRST, ROWS_MORE] = [8, 100];
+
+/** Returns a report's keys, the worst first. A broken replica is a surprise, so it precedes the regional keys. @param {Report} report */
+function rowsOf({ outages }) {
+  /** @type {Map<string, Row>} */
+  const rows = new Map();
+  for (const { lost, keys } of outages) {
+    for (const key of keys) {
+      const id = `${key.account} ${key.key_id}`;
+      const row = rows.get(id) ?? { id, key, region: lost, verdicts: new Map() };
+      if (row.key.name === key.key_id && key.name !== key.key_id) Object.assign(row, { key, region: lost });
+      row.verdicts.set(lost, key);
+      rows.set(id, row);
+    }
+  }
+  const rank = (/** @type {Row} */ { verdicts }) => Math.min(...[...verdicts.values()].map(({ status }) => Object.keys(STATUSES).indexOf(status)));
+  return [...rows.values()].sort((one, other) => rank(one) - rank(other) || other.verdicts.size - one.verdicts.size || one.key.name.localeCompare(other.key.name));
+}
+
+/**
+ * Returns the causes of a verdict, each with its fix.
+ * @param {Outage} outage
+ * @param {Verdict} verdict
+ */
+function explanation({ lost, findings }, verdict) {
+  const causes = verdict.findings.map((index) => findings[index]).map(({ status, problem, reason, fix }) => h('li', { class: status },
+    h('b', null, problem),
+    facts([['Cause', reason], ['Fix', fix]])));
+  return h('div', { class: 'why' }, h('h3', null, `${verdict.name}, if ${lost} is lost`), causes.length ? h('ul', { class: 'statements' }, causes) : h('p', null, verdict.summary));
+}
+
+/**
+ * Returns a key's row, followed by the explanation of its open cell.
+ * @param {Row} row
+ * @param {Report} report
+ * @param {{ open: string, toggle: (cell: string) => void }} cells
+ */
+function gridRow({ id, key, region, verdicts }, { regions, outages, unreachable }, { open, toggle }) {
+  const cell = (/** @type {string} */ lost) => {
+    const verdict = verdicts.get(lost);
+    if (!verdict) return h('span', { class: 'soft' }, unreachable.some((other) => other.region === lost) ? 'Unknown' : '–');
+    const [label, color] = STATUSES[verdict.status];
+    const name = `${id} ${lost}`;
+    return h('button', {
+      type: 'button', class: `badge ${color}`, 'data-id': name, 'aria-expanded': name === open, 'aria-label': `${label}: ${key.name} without ${lost}`,
+      onclick: () => toggle(name),
+    }, label);
+  };
+  const row = h('tr', null,
+    h('th', { scope: 'row' }, h('a', { href: keyAddress(region, key.account, key.key_id) }, key.name), key.name !== key.key_id && h('code', { class: 'id' }, key.key_id)),
+    h('td', null, key.account),
+    regions.map((lost) => h('td', { 'data-lost': lost }, cell(lost))));
+  const outage = outages.find(({ lost }) => open === `${id} ${lost}`);
+  const verdict = outage && verdicts.get(outage.lost);
+  return [row, verdict && h('tr', { class: 'explained' }, h('td', { class: 'text', colspan: regions.length + 2 }, explanation(outage, verdict)))];
+}
+
+/** Returns the grid with its filter, and a function that shows a report in it. @param {URLSearchParams} parameters */
+function grid(parameters) {
+  const [list, footer] = [h('div'), h('div', { class: 'tools' })];
+  /** @type {Report | undefined} */
+  let report;
+  /** @type {Row[]} */
+  let rows = [];
+  let [open, limit] = ['', ROWS_FIRST];
+  const oninput = () => {
+    saveParameters({ filter: filter.value });
+    draw();
+  };
+  const filter = h('input', { type: 'search', placeholder: 'Name, ID or account', 'aria-label': 'Filter the checked keys', value: parameters.get('filter') ?? '', hidden: true, oninput });
+  const toggle = (/** @type {string} */ cell) => {
+    open = cell === open ? '' : cell;
+    draw();
+  };
+  const showMore = () => {
+    limit += ROWS_MORE;
+    draw();
+  };
+  function draw() {
+    const wanted = filter.value.trim().toLowerCase();
+    const found = rows.filter(({ id, verdicts }) => [...verdicts.values()].some(({ name }) => `${id} ${name}`.toLowerCase().includes(wanted)));
+    const headings = ['Key', 'Account', ...(report?.regions ?? []).map((region) => `Without ${region}`)];
+    const body = found.slice(0, limit).flatMap((row) => report && gridRow(row, report, { open, toggle }));
+    filter.hidden = rows.length <= ROWS_FIRST && !wanted && document.activeElement !== filter;
+    redraw(list, report && table('keys families', headings,
+      h('tbody', null, found.length ? body : emptyRow(headings.length, rows.length ? 'No keys match the filter.' : 'There are no keys to check.'))));
+    redraw(footer, found.length > limit && [
+      h('button', { type: 'button', class: 'small', onclick: showMore }, 'Show more'),
+      h('p', { class: 'soft' }, `${count(limit)} of ${count(found.length)} keys, the worst first`),
+    ]);
+  }
+  return {
+    elements: [filter, list, footer],
+    /** @param {Report} [latest] */
+    update(latest) {
+      [report, rows] = [latest, latest ? rowsOf(latest) : []];
+      draw();
+    },
+  };
+}
+
+/**
+ * Runs the check.
+ * @param {string[][]} options the values of each of `OPTIONS`
+ * @param {AbortSignal} signal
+ * @returns {Promise<Report>}
+ */
+async function check([keys, aliases, principals, standbys], signal) {
+  const pairs = standbys.map((pair) => {
+    const roles = /^(.+?)=(.+)$/.exec(pair);
+    if (!roles) throw new RequestError(`${pair} names no standby role. Write it as ROLE=STANDBY.`);
+    return roles.slice(1);
+  });
+  const request = JSON.stringify({ accept_keys: keys, accept_aliases: aliases, accept_principals: principals, standby: Object.fromEntries(pairs) });
+  return show('failover', { request }, signal).catch((error) => {
+    // The check rejects a cluster without keys.
+    if (requestError(error).code === '404') return { regions: [], outages: [], unreachable: [], notes: [] };
+    throw error;
+  });
+}
+
+/**
+ * Returns the section with the grid, which is checked again whenever a Region changes.
+ * @param {Route} route
+ */
+export function failoverSection({ parameters, signal }) {
+  const [progress, summary, notes, command] = [h('span', { class: 'soft' }), h('div'), h('div'), h('div')];
+  const keys = grid(parameters);
+  const inputs = OPTIONS.map(([flag, , placeholder]) => h('input', { name: flag, placeholder, spellcheck: false, value: parameters.get(flag) ?? '' }));
+  let running = new AbortController();
+
+  /** @param {Result<Report>} result */
+  function draw({ value: report, error }) {
+    // An earlier report could call a key safe that has since broken.
+    const current = error ? undefined : report;
+    redraw(summary, queryError({ error }),
+      current?.unreachable.map(({ region, error: cause }) => h('p', { class: 'trouble' }, `${region} is unreachable: ${cause}`)),
+      current?.outages.filter((outage) => outage.keys.length).map((outage) => h('p', null, outage.summary)));
+    redraw(notes, current?.notes.map((note) => h('small', null, note)));
+    keys.update(current);
+  }
+
+  function start() {
+    running.abort();
+    running = new AbortController();
+    const options = inputs.map(({ value }) => value.split(/\s+/).filter(Boolean));
+    redraw(command, commandBox(keyrumCommand('failover', 'check', ...options.flatMap((values, nth) => values.map((value) => `--${inputs[nth].name}=${value}`)))));
+    const load = (/** @type {AbortSignal} */ abort) => {
+      setText(progress, 'Checking…');
+      return check(options, abort).finally(() => abort.aborted || setText(progress, ''));
+    };
+    watch({ load, isExpensive: true, changesWithTime: ({ unreachable }) => unreachable.length > 0 }, draw, AbortSignal.any([signal, running.signal]));
+  }
+
+  const onsubmit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    saveParameters(Object.fromEntries(inputs.map(({ name, value }) => [name, value])));
+    start();
+  };
+  start();
+  return h('form', { class: 'failover', 'aria-label': 'Failover check', onsubmit },
+    h('header', null, h('h2', null, 'What breaks if a Region is lost?'), progress, h('button', { type: 'submit', class: 'small' }, 'Check again')),
+    summary, keys.elements, notes,
+    h('details', { open: inputs.some(({ value }) => value) }, h('summary', null, 'Options and command'),
+      h('div', { class: 'adding' }, inputs.map((input, nth) => field(OPTIONS[nth][1], input))),
+      h('small', null, 'Separate several values with spaces, and press Enter.'), command));
+}

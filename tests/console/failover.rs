@@ -1,0 +1,80 @@
+//! Tests the grid of the failover check on the Families page.
+
+use serde_json::json;
+
+use super::client::Client;
+use super::{Page, cluster_with_cdk_app};
+
+const WITHOUT_PRIMARY: &str = "[data-lost=us-east-1]";
+
+/// Catches a useless replica that looks healthy, a verdict that outlives its cause, a cause that is rendered as HTML,
+/// and a key that still survives while its other Region cannot be read.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_grid_shows_what_breaks_and_why() {
+    const HOSTILE: &str = "<img src=x><b>x</b>";
+    let dev = cluster_with_cdk_app().await;
+    let Some(mut page) = Page::open(&dev, "/#/families") else {
+        return;
+    };
+    page.press("Breaks: alias/orders without us-east-1").await;
+    page.expect_text_in(".explained", "role/orders cannot")
+        .await;
+    page.expect_text_in(".explained", "arn:aws:kms:eu-west-1:")
+        .await;
+    page.expect_text_in("[data-lost=eu-west-1]", "Survives")
+        .await;
+
+    let europe = Client::at(&dev.ready.endpoint, "eu-west-1");
+    let metadata = europe.describe("alias/orders").await;
+    let id = metadata["KeyId"].as_str().unwrap();
+    let statement = |sid: &str, effect: &str| {
+        json!({
+            "Sid": sid, "Effect": effect, "Action": "kms:*", "Resource": "*",
+            "Principal": { "AWS": "arn:aws:iam::000000000000:role/orders" },
+        })
+    };
+    europe.add_statement(id, statement("Fix", "Allow")).await;
+    page.expect_text_in(WITHOUT_PRIMARY, "Survives").await;
+    europe.add_statement(id, statement(HOSTILE, "Deny")).await;
+    page.expect_text_in(".explained", HOSTILE).await;
+
+    page.press("Options").await;
+    page.enter("Principals that may break", "typo").await;
+    page.press("Check again").await;
+    page.expect_text_in(".failover .trouble", "typo").await;
+    assert_eq!(page.text(WITHOUT_PRIMARY), "");
+    page.enter("Principals that may break", "orders").await;
+    page.press("Check again").await;
+    page.reload();
+    page.expect_text("--accept-principal=orders").await;
+    page.expect_text_in(".failover", "alias/orders").await;
+    assert_ne!(page.text(WITHOUT_PRIMARY), "Breaks");
+
+    let kill = json!({ "do": "kill", "node": "eu-west-1/1" });
+    europe.control("POST", "nodes", kill).await;
+    page.expect_text("eu-west-1 is unreachable").await;
+    page.expect_text_in(WITHOUT_PRIMARY, "Unchecked").await;
+    page.assert_no_errors();
+}
+
+/// Catches a broken replica that regional keys push out of sight, and keys beyond the first rows that cannot be found.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_grid_lists_the_worst_of_many_keys_first() {
+    let dev = cluster_with_cdk_app().await;
+    let mut ids = Vec::new();
+    for _ in 0..10 {
+        ids.push(Client::of(&dev).create_key(json!({})).await);
+    }
+    let Some(mut page) = Page::open(&dev, "/#/families") else {
+        return;
+    };
+    page.expect_text("8 of 11 keys").await;
+    assert!(page.text(".failover tbody").starts_with("alias/orders"));
+    let last = ids.iter().max().unwrap();
+    page.enter("Filter the checked keys", last).await;
+    assert_eq!(page.text(".failover tbody th"), *last);
+    page.enter("Filter the checked keys", "").await;
+    page.press("Show more").await;
+    assert_eq!(page.text(".failover tbody a").lines().count(), 11);
+    page.assert_no_errors();
+}
