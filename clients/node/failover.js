@@ -6,7 +6,10 @@ const assert = require('node:assert');
 const { request } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
 
-const OPTIONS = ['lose', 'to', 'keys', 'principals', 'operations', 'acceptKeys', 'acceptPrincipals', 'standby'];
+const SELECTORS = ['keys', 'principals', 'operations', 'acceptKeys', 'acceptAliases', 'acceptPrincipals'];
+const OPTIONS = ['lose', 'to', ...SELECTORS, 'standby'];
+
+const snakeCase = (/** @type {string} */ name) => name.replace(/[A-Z]/g, '_$&').toLowerCase();
 
 /**
  * Runs the failover check, and fails with its report unless every use survives.
@@ -17,8 +20,7 @@ async function assertFailover(endpoint, options) {
   if (typeof options !== 'object') throw new KeyrumError("assertFailover takes options, such as { lose: 'us-east-1' }");
   const unknown = Object.keys(options).find((name) => !OPTIONS.includes(name));
   if (unknown) throw new KeyrumError(`assertFailover has no option ${unknown}: use one of ${OPTIONS.join(', ')}`);
-  const { acceptKeys, acceptPrincipals, ...others } = options;
-  const body = { ...others, accept_keys: acceptKeys, accept_principals: acceptPrincipals };
+  const body = Object.fromEntries(Object.entries(options).map(([name, value]) => [snakeCase(name), value]));
   const { result, text } = await request(endpoint, 'POST', 'failover/check', { body });
   if (result !== 'ok') assert.fail(text.trimEnd());
 }

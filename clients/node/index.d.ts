@@ -162,6 +162,10 @@ export type FailoverOptions = {
      */
     acceptKeys?: string[] | undefined;
     /**
+     * These aliases may differ between Regions. Their keys are still checked.
+     */
+    acceptAliases?: string[] | undefined;
+    /**
      * These principals may break.
      */
     acceptPrincipals?: string[] | undefined;

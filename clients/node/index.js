@@ -75,6 +75,7 @@ const { findProgram } = require('./program.js');
  * @property {string[]} [principals] Check only these principals.
  * @property {string[]} [operations] Check only these operations, such as `['Decrypt']`.
  * @property {string[]} [acceptKeys] These keys may break, such as keys that are regional on purpose.
+ * @property {string[]} [acceptAliases] These aliases may differ between Regions. Their keys are still checked.
  * @property {string[]} [acceptPrincipals] These principals may break.
  * @property {Record<string, string>} [standby] Maps a role to the role that takes over its work.
  */

@@ -26,6 +26,7 @@ test('the failover assertion passes only if every selected use survives', async 
   const accepted = { acceptKeys: ['alias/cache'], acceptPrincipals: ['east', 'west'] };
   await cluster.assertFailover(accepted);
   await assert.rejects(cluster.assertFailover({ principals: ['typo'] }), { name: 'KeyrumError', message: /typo/ });
+  await assert.rejects(cluster.assertFailover({ acceptAliases: ['alias/typo'] }), /alias.typo/);
   // @ts-expect-error The option is misspelled.
   await assert.rejects(cluster.assertFailover({ loose: 'us-east-1' }), /no option loose/);
   await cluster.kill('eu-west-1/1');

@@ -409,6 +409,7 @@ class Cluster:
         principals: Sequence[str] = (),
         operations: Sequence[str] = (),
         accept_keys: Sequence[str] = (),
+        accept_aliases: Sequence[str] = (),
         accept_principals: Sequence[str] = (),
         standby: Mapping[str, str] | None = None,
     ) -> None:
@@ -416,7 +417,7 @@ class Cluster:
 
         lose, to: the Region to lose, and the one that must take over. By default, each Region and any other.
         keys, principals, operations: check only these. A key is an ID, an ARN or an alias, and may contain `*`.
-        accept_keys, accept_principals: these may break, such as keys that are regional on purpose.
+        accept_keys, accept_aliases, accept_principals: these may break, such as keys that are regional on purpose.
         standby: maps a role to the role that takes over its work.
 
         Raises `AssertionError` with the report if a use breaks or is unchecked. Raises `KeyrumError` if a name matches
@@ -428,6 +429,7 @@ class Cluster:
             "principals": principals,
             "operations": operations,
             "accept_keys": accept_keys,
+            "accept_aliases": accept_aliases,
             "accept_principals": accept_principals,
         }
         selectors = {name: [value] if isinstance(value, str) else list(value) for name, value in lists.items()}

@@ -26,6 +26,8 @@ def test_the_assertion_passes_only_if_every_selected_use_survives() -> None:
         cluster.assert_failover(keys=[key], operations=["Encrypt"])
         with pytest.raises(keyrum.KeyrumError, match="typo"):
             cluster.assert_failover(principals=["typo"])
+        with pytest.raises(keyrum.KeyrumError, match="alias/typo"):
+            cluster.assert_failover(accept_aliases=["alias/typo"])
         cluster.kill("eu-west-1/1")
         with pytest.raises(AssertionError, match="eu-west-1"):
             cluster.assert_failover(accept_keys="alias/cache", accept_principals=["east", "west"])

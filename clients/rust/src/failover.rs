@@ -18,6 +18,7 @@ pub struct Failover {
     principals: Vec<String>,
     operations: Vec<String>,
     accept_keys: Vec<String>,
+    accept_aliases: Vec<String>,
     accept_principals: Vec<String>,
     standby: BTreeMap<String, String>,
 }
@@ -56,6 +57,12 @@ impl Failover {
     /// Allows a key to break, such as one that is regional on purpose. May be repeated.
     pub fn accept_key(mut self, name: &str) -> Self {
         self.accept_keys.push(name.to_owned());
+        self
+    }
+
+    /// Allows an alias to differ between Regions. Its key is still checked. May be repeated.
+    pub fn accept_alias(mut self, name: &str) -> Self {
+        self.accept_aliases.push(name.to_owned());
         self
     }
 
