@@ -574,7 +574,7 @@ mod tests {
         let Ok(CliCommand::Dev(dev)) = parse("keyrum dev") else {
             panic!()
         };
-        assert_eq!(dev.regions, []);
+        assert_eq!(dev.deployment.regions, []);
         assert_eq!((dev.nodes, dev.ports()), (None, vec![4599]));
         assert_eq!(dev.data(), PathBuf::from(".keyrum"));
         assert!(!dev.is_ephemeral());
@@ -582,13 +582,24 @@ mod tests {
             panic!()
         };
         assert!(dev.is_ephemeral());
-        assert_eq!(dev.propagation_delay + dev.hold_transient, Duration::ZERO);
+        assert_eq!(
+            dev.deployment
+                .propagation_delay
+                .or(dev.deployment.hold_transient),
+            None
+        );
         let delays = "--propagation-delay 5m --hold-transient 1500ms";
         let Ok(CliCommand::Dev(dev)) = parse(&format!("keyrum dev {delays}")) else {
             panic!()
         };
-        let delays = [dev.propagation_delay, dev.hold_transient];
-        assert_eq!(delays.map(|delay| delay.as_millis()), [300_000, 1_500]);
+        let delays = [
+            dev.deployment.propagation_delay,
+            dev.deployment.hold_transient,
+        ];
+        assert_eq!(
+            delays.map(|delay| delay.unwrap().as_millis()),
+            [300_000, 1_500]
+        );
         assert!(parse("keyrum dev --propagation-delay 301s").is_err());
         assert!(parse("keyrum dev --hold-transient 2").is_err());
         assert!(parse("keyrum dev --ephemeral --data x").is_err());

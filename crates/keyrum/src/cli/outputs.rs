@@ -149,9 +149,9 @@ mod tests {
         for arg in command.get_arguments() {
             let names = format!("{:?}", arg.get_value_names());
             let is_path = arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>()
-                || ["FILE", "DIR", "PATH"]
-                    .iter()
-                    .any(|word| names.contains(word));
+                || names
+                    .split(|c: char| !c.is_alphabetic())
+                    .any(|word| word == "FILE" || word == "DIR");
             let Some(flag) = arg.get_long().filter(|_| is_path) else {
                 continue;
             };
