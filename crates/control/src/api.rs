@@ -91,13 +91,8 @@ impl ControlServer {
         }
     }
 
-    /// Routes a request to its operation. `path` is the part after `/_keyrum/`, including the query.
-    async fn execute(
-        &self,
-        method: &str,
-        path: &str,
-        body: &[u8],
-    ) -> Result<HookResponse, HttpError> {
+    /// Fails if this server may not control the cluster.
+    fn check_access(&self) -> Result<(), HttpError> {
         if let Some(cause) = self.disabled_reason {
             return Err(HttpError(
                 403,
@@ -117,6 +112,17 @@ impl ControlServer {
             );
             return Err(HttpError(409, message));
         }
+        Ok(())
+    }
+
+    /// Routes a request to its operation. `path` is the part after `/_keyrum/`, including the query.
+    async fn execute(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<HookResponse, HttpError> {
+        self.check_access()?;
         let controller = Controller::Local(self.cluster.clone());
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let snapshot_path = path.strip_prefix("snapshots/");

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use keyrum_authz::{PrincipalKind, Requester};
 use keyrum_service::HypotheticalCallers;
-use keyrum_state::{Caller, Identity, IdentityName, State};
+use keyrum_state::{Caller, IamSettings, Identity, IdentityName, State, StoredPolicy};
 use keyrum_types::{AccountId, PrincipalName, Region, UnixMillis};
 
 use crate::report::Place;
@@ -183,7 +183,6 @@ impl<'s> Site<'s> {
             }
             _ => return,
         };
-        let resource = |arn: &str| arn.rsplit(':').next().unwrap_or_default().to_owned();
         for policy in state.policies_of(inline, iam) {
             let (place, title) = if policy.name.starts_with("arn:") {
                 (Place::of(policy.name), resource(policy.name))
@@ -211,15 +210,26 @@ impl<'s> Site<'s> {
                 ));
             }
         }
-        if let Some(Some(document)) = state.boundary_of(boundary.as_ref(), iam) {
+        self.add_boundary(actor, &owner, boundary.as_ref(), iam);
+    }
+
+    fn add_boundary(
+        &self,
+        actor: &mut Actor,
+        owner: &str,
+        inline: Option<&StoredPolicy>,
+        iam: &IamSettings,
+    ) {
+        let state = self.state;
+        if let Some(Some(document)) = state.boundary_of(inline, iam) {
             let (place, title) = match &iam.boundary_arn {
                 Some(arn) => (
                     Place::of(arn),
                     format!("the permissions boundary {}", resource(arn)),
                 ),
                 None => (
-                    Place::of(&owner),
-                    format!("the permissions boundary of {}", resource(&owner)),
+                    Place::of(owner),
+                    format!("the permissions boundary of {}", resource(owner)),
                 ),
             };
             actor.rules.extend(Rule::of_policy(
@@ -254,6 +264,10 @@ impl<'s> Site<'s> {
             )
         })
     }
+}
+
+fn resource(arn: &str) -> String {
+    keyrum_types::resource_of(arn).unwrap_or(arn).to_owned()
 }
 
 impl Actor {

@@ -121,31 +121,14 @@ impl Client<'_> {
     }
 }
 
-/// Checks one deployment, and returns the statuses and causes that it had.
-async fn check_seed(dev: &Dev, seed: u64) -> Vec<String> {
-    let deployment = deploy(dev, &mut fastrand::Rng::with_seed(seed)).await;
-    let (lost, ids) = (REGIONS[usize::from(seed % 3 == 2)], deployment.keys.clone());
-    let request = json!({ "lose": lost, "operations": OPERATIONS, "keys": ids });
-    let report = control(dev, "POST", "failover/check", request.clone()).await;
-    let (keys, findings) = (
-        items(&report["outages"][0]["keys"]),
-        items(&report["outages"][0]["findings"]),
-    );
-    let text = format!("seed {seed}\n{}", report["text"].as_str().unwrap());
-    assert!(
-        !text.contains("policy explain"),
-        "a cause is unknown: {text}"
-    );
-
-    let (mut client, mut uses, mut breaks) = (
-        Client {
-            dev,
-            deployment,
-            ciphertexts: BTreeMap::new(),
-        },
-        Vec::new(),
-        Vec::new(),
-    );
+/// Returns the calls that work before the outage, and the examples of the reported breaks, which must work too.
+async fn calls_before(
+    client: &mut Client<'_>,
+    lost: &str,
+    findings: &[Value],
+    text: &str,
+) -> (Vec<Call>, Vec<Call>) {
+    let (ids, mut uses, mut breaks) = (client.deployment.keys.clone(), Vec::new(), Vec::new());
     for call in ids
         .iter()
         .enumerate()
@@ -169,13 +152,33 @@ async fn check_seed(dev: &Dev, seed: u64) -> Vec<String> {
         }
     }
 
-    control(
+    (uses, breaks)
+}
+
+/// Checks one deployment, and returns the statuses and causes that it had.
+async fn check_seed(dev: &Dev, seed: u64) -> Vec<String> {
+    let deployment = deploy(dev, &mut fastrand::Rng::with_seed(seed)).await;
+    let (lost, ids) = (REGIONS[usize::from(seed % 3 == 2)], deployment.keys.clone());
+    let request = json!({ "lose": lost, "operations": OPERATIONS, "keys": ids });
+    let report = control(dev, "POST", "failover/check", request.clone()).await;
+    let (keys, findings) = (
+        items(&report["outages"][0]["keys"]),
+        items(&report["outages"][0]["findings"]),
+    );
+    let text = format!("seed {seed}\n{}", report["text"].as_str().unwrap());
+    assert!(
+        !text.contains("policy explain"),
+        "a cause is unknown: {text}"
+    );
+
+    let mut client = Client {
         dev,
-        "POST",
-        "faults",
-        json!({ "fault": "outage", "region": lost }),
-    )
-    .await;
+        deployment,
+        ciphertexts: BTreeMap::new(),
+    };
+    let (uses, breaks) = calls_before(&mut client, lost, findings, &text).await;
+    let outage = json!({ "fault": "outage", "region": lost });
+    control(dev, "POST", "faults", outage).await;
     for (call, region) in breaks
         .iter()
         .flat_map(|call| REGIONS.map(|region| (call, region)))

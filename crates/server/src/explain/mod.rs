@@ -263,7 +263,7 @@ fn resolve_principal(
         PrincipalName::Role(role) => (DEFAULT_SESSION_NAME, role.account),
         _ => (DEFAULT_SESSION_NAME, None),
     };
-    let identities = service.identities();
+    let identities = service.identities().hypothetical(state);
     // An undeclared role is one that was assumed without being defined in Keyrum, so it is not in the state. A question
     // about its session names the role in this condition key.
     let undeclared = || {
@@ -276,7 +276,7 @@ fn resolve_principal(
     };
     match name.resolve(&state.principal_arns()) {
         Ok(name) => identity_of(&name)
-            .and_then(|identity| identities.caller_for_identity(state, &identity, session))
+            .and_then(|identity| identities.caller_for_identity(&identity, session))
             .ok_or_else(|| PrincipalError::Unknown(name.to_string(), Vec::new())),
         Err(error) => undeclared().ok_or(error),
     }
