@@ -67,7 +67,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let cluster = Cluster::dev(settings, &dir.join("dev"), &REGIONS).await?;
     let in_dev = measure(&cluster).await?;
     cluster.stop().await?;
-    let create_ms = quantile_ms(&latencies.create, 0.5);
+    let [create_p50, create_p99] =
+        [0.5, 0.99].map(|quantile| quantile_ms(&latencies.create, quantile));
     for (label, latency) in [
         (
             "ReplicateKey: time until the replica is Enabled",
@@ -86,8 +87,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         report.row(&Row {
             label,
             setup: SETUP,
-            result: format!("p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create_ms:.2} ms"),
-            ratio: format!("{:.2}x", p99 / create_ms),
+            result: format!("p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create_p50:.2} ms, p99 {create_p99:.2} ms"),
+            ratio: format!("p50 {:.2}x, p99 {:.2}x", p50 / create_p50, p99 / create_p99),
         });
     }
     for (setup, latencies) in [(SETUP, &latencies), (DEV_SETUP, &in_dev)] {
