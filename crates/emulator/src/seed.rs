@@ -415,10 +415,8 @@ fn validate_key(
         aliases: validator.aliases(&entry.aliases)?,
     };
     let replicas = validator.replicas(entry.replicas, &region, &settings)?;
-    let rotation = entry
-        .rotation
-        .map(|(days, next)| validator.rotation(days, next))
-        .transpose()?;
+    let schedule = |(days, next)| validator.rotation(days, next);
+    let rotation = entry.rotation.map(schedule).transpose()?;
     Ok(SeedFileKey {
         file: file.to_owned(),
         is_from_template: false,

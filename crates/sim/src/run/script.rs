@@ -52,6 +52,20 @@ impl Run {
         Some(script.is_over() && (script.has_failed() || !has_listed_faults_left()))
     }
 
+    /// Clears the script's fault with this number, or all of them. Returns whether that releases pending rotations.
+    fn heal_script_faults(&mut self, only: Option<usize>) -> bool {
+        let should_clear = |number: &usize| {
+            self.plan[*number].origin == Origin::Script && only.is_none_or(|only| only == *number)
+        };
+        let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
+        self.armed.retain(|number| !to_clear.contains(number));
+        let releases_rotations = self.keeps_rotations_pending(&to_clear);
+        to_clear
+            .into_iter()
+            .for_each(|number| self.clear_fault(number));
+        releases_rotations
+    }
+
     /// Replies to the script lines whose faults have completed, and executes the script's new requests.
     pub(crate) fn serve_script(&mut self) {
         let Some(mut script) = self.script.take() else {
@@ -85,19 +99,8 @@ impl Run {
                         result => result.map(Value::from),
                     }
                 }
-                // Clears the script's fault with this number, or all of the script's faults.
                 ControlRequest::Heal(only) => {
-                    let should_clear = |number: &usize| {
-                        self.plan[*number].origin == Origin::Script
-                            && only.is_none_or(|only| only == *number)
-                    };
-                    let to_clear: Vec<usize> = (0..self.plan.len()).filter(should_clear).collect();
-                    self.armed.retain(|number| !to_clear.contains(number));
-                    let releases_rotations = self.keeps_rotations_pending(&to_clear);
-                    to_clear
-                        .into_iter()
-                        .for_each(|number| self.clear_fault(number));
-                    if releases_rotations {
+                    if self.heal_script_faults(only) {
                         script.healing.push((self.finish_rotations(), reply));
                         continue;
                     }

@@ -376,6 +376,24 @@ impl RunSetup<'_> {
         (hosts, machines)
     }
 
+    /// Returns the clients' map of the cluster.
+    fn cluster_map(&self, cluster: &ClusterContext) -> Rc<ClusterMap> {
+        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(
+            |addr| {
+                Some(ProxyTarget {
+                    addr,
+                    token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)),
+                    mutual_tls: None,
+                })
+            },
+        ));
+        cluster_map
+            .has_quotas
+            .set(self.deployment.request_quotas.is_some());
+        cluster_map.set(cluster::api_addresses(cluster.roster.all()));
+        cluster_map
+    }
+
     /// Creates the clients and the script, and adds the client machines to `hosts`.
     fn start_clients(
         &self,
@@ -391,19 +409,7 @@ impl RunSetup<'_> {
         let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
         let phase = Rc::new(Cell::new(Phase::Load));
         let recording = Recording::new(recorder(self));
-        let cluster_map = Rc::new(ClusterMap::new(self.region_names()).with_trusted_routes(
-            |addr| {
-                Some(ProxyTarget {
-                    addr,
-                    token: Some(ProxyToken::from_admin_token(cluster::CLUSTER)),
-                    mutual_tls: None,
-                })
-            },
-        ));
-        cluster_map
-            .has_quotas
-            .set(self.deployment.request_quotas.is_some());
-        cluster_map.set(cluster::api_addresses(cluster.roster.all()));
+        let cluster_map = self.cluster_map(cluster);
         let shared_machines = Rc::new(RefCell::new(machines.to_vec()));
         let workload_context = WorkloadContext {
             seed: self.seed,

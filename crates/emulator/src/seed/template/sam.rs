@@ -29,6 +29,31 @@ const STATE_MACHINE_PROPERTIES: &str = "AutoPublishAlias Definition DefinitionSu
 const DEFAULT_TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Action": ["sts:AssumeRole"], "Principal": {"Service": ["SERVICE.amazonaws.com"]}}]}"#;
 
+/// Returns the tags of a generated role: SAM's own `tag`, and those of the role's owner.
+fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, tag: &str) -> Result<Vec<Node>> {
+    let at = &resource.node.at;
+    let mut tags = vec![at.map([("Key", at.text(tag)), ("Value", at.text("SAM"))])];
+    for node in [
+        scope.global(resource, "Tags"),
+        resource.node.find(&["Properties", "Tags"]),
+    ]
+    .into_iter()
+    .flatten()
+    {
+        let tag = |(name, value): (&String, &Node)| {
+            value
+                .at
+                .map([("Key", at.text(name)), ("Value", value.clone())])
+        };
+        let node = scope.evaluate(node)?;
+        match node.value {
+            Value::Unknown(_) => tags.push(node),
+            _ => tags.extend(node.map()?.iter().map(tag)),
+        }
+    }
+    Ok(tags)
+}
+
 /// Returns a generated role with the properties of an `AWS::IAM::Role`, or `None` if its owner names its own role.
 pub(super) fn role<'a>(
     scope: Scope<'a>,
@@ -71,25 +96,7 @@ pub(super) fn role<'a>(
             );
         }
     }
-    let mut tags = vec![at.map([("Key", at.text(tag)), ("Value", at.text("SAM"))])];
-    for node in [
-        scope.global(resource, "Tags"),
-        resource.node.find(&["Properties", "Tags"]),
-    ]
-    .into_iter()
-    .flatten()
-    {
-        let tag = |(name, value): (&String, &Node)| {
-            value
-                .at
-                .map([("Key", at.text(name)), ("Value", value.clone())])
-        };
-        let node = scope.evaluate(node)?;
-        match node.value {
-            Value::Unknown(_) => tags.push(node),
-            _ => tags.extend(node.map()?.iter().map(tag)),
-        }
-    }
+    let tags = role_tags(scope, resource, tag)?;
     let path = scope.property(resource, "RolePath")?;
     let (inline, attached) = policies(scope, resource)?;
     let trust = scope.property(resource, "AssumeRolePolicyDocument")?;
