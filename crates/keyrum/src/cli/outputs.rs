@@ -156,9 +156,9 @@ mod tests {
                 continue;
             };
             let mut harmless = INPUT_FLAGS.split(' ').chain(DIRECTORY_FLAGS.split(' '));
-            // `fault flip` and `fault tear` exist to corrupt a file of a node.
+            // `fault flip` and `fault tear`, also spelled as flags of `fault error`, exist to corrupt a file of a node.
             if harmless.any(|known| known == flag)
-                || (line[1], flag) == ("fault", "file")
+                || matches!((line[1], flag), ("fault", "file" | "flip" | "tear"))
                 || (flag == "output" && NEVER_REPLACING.contains(&line[1..].join(" ").as_str()))
             {
                 continue;

@@ -204,8 +204,10 @@ mod tests {
         ] {
             assert_eq!(kinds[flag].len(), 1, "--{flag}");
         }
+        // `--to` names a Region, and never an output.
+        assert_eq!(kinds["to"], kinds["lose"]);
         assert!(
-            ["to", "out", "report"]
+            ["out", "report"]
                 .iter()
                 .all(|flag| !kinds.contains_key(*flag))
         );
