@@ -39,6 +39,11 @@ pub(crate) struct ActiveScript {
     pub(crate) healing: Vec<(Weak<()>, ControlReply)>,
 }
 
+/// Returns whether a fault is acknowledged only once it has taken effect, as a membership change is.
+fn waits_for_effect(fault: &FaultPlan) -> bool {
+    fault.when.is_none() && !fault.kind.has_duration() && fault.kind != FaultKind::HalfOpen
+}
+
 impl Run {
     /// Returns whether the script has ended and the faults that its scenario lists are over, or `None` without a
     /// script. A script that stopped early does not wait for those faults.
@@ -86,11 +91,7 @@ impl Run {
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
                 ControlRequest::Inject(fault) => {
-                    // An instantaneous fault, such as a membership change, is acknowledged only once it has taken
-                    // effect.
-                    let waits_for_effect = fault.when.is_none()
-                        && !fault.kind.has_duration()
-                        && fault.kind != FaultKind::HalfOpen;
+                    let waits_for_effect = waits_for_effect(&fault);
                     match self.inject_script_fault(*fault) {
                         Ok(number) if waits_for_effect => {
                             script.completing.push((number, reply));
