@@ -8,14 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-fail() {
-  printf 'make dist: %s\n' "$1" >&2
-  exit 1
-}
-
-need() {
-  command -v "$1" >/dev/null || fail "$1 was not found; $2"
-}
+source packages/platform.sh
 
 only_wheel=false
 if [[ ${1-} == --wheel ]]; then
@@ -23,68 +16,19 @@ if [[ ${1-} == --wheel ]]; then
   shift
 fi
 
-need cargo 'install a Rust toolchain (https://rustup.rs)'
-need cc 'install a C compiler, for example with: apt-get install build-essential'
 need npm 'install Node.js (https://nodejs.org)'
-need python3 'install Python 3, for example with: apt-get install python3-venv'
-
-target=${CARGO_TARGET_DIR:-$PWD/target}
 cargo_deb=3.8.0
-version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
-machine=$(uname -m)
-case $machine in
-x86_64) cpu=x64 ;;
-aarch64 | arm64) cpu=arm64 ;;
-*) fail "cannot build packages for the architecture $machine; only x86-64 and ARM64 are supported" ;;
-esac
-# On Linux, zig links against glibc 2.28 so that the binary also runs on older distributions.
-case $(uname -s) in
-Linux)
-  os=linux
-  triple=$machine-unknown-linux-gnu
-  wheel=manylinux_2_28_$machine
-  build=(cargo zigbuild --target "$triple.2.28")
-  nobody=(--owner=0 --group=0)
-  checksum=(sha256sum)
-  ;;
-Darwin)
-  os=darwin
-  triple=${machine/arm64/aarch64}-apple-darwin
-  wheel=macosx_11_0_$machine
-  export MACOSX_DEPLOYMENT_TARGET=11.0
-  build=(cargo build --target "$triple")
-  nobody=(--uid 0 --gid 0)
-  checksum=(shasum -a 256)
-  ;;
-*) fail "cannot build packages on $(uname -s); only Linux and macOS are supported" ;;
-esac
-name=keyrum-$version-$os-$machine
-
-tools=$target/tools
-if ! cmp -s packages/requirements.txt "$tools/requirements.txt"; then
-  rm -rf "$tools"
-  python3 -m venv "$tools" || fail 'cannot create a Python virtual environment; on Debian: apt-get install python3-venv'
-  "$tools/bin/pip" install --quiet --disable-pip-version-check --requirement packages/requirements.txt
-  cp packages/requirements.txt "$tools"
-fi
-PATH=$tools/bin:$PATH
 if [[ $os == linux && $only_wheel == false && ! -x $tools/bin/cargo-deb ]]; then
   # A debug build of cargo-deb takes half the time.
   cargo install --quiet --debug --locked --no-default-features --root "$tools" "cargo-deb@$cargo_deb"
 fi
 
+unstripped=${1-$(packages/binary.sh)}
 binary=$target/$triple/dist/keyrum
-if (($#)); then
-  mkdir -p "${binary%/*}"
-  # Remove the old binary instead of overwriting it, because it may be a hard link into Cargo's cache.
-  rm -f "$binary"
-  strip -o "$binary" "$1"
-else
-  # These variables would override the flags in .cargo/config.toml, which the simulator needs.
-  unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
-  # A panic aborts, and the binary has no symbols for a backtrace, so unwind tables would only add 4 MB.
-  "${build[@]}" --locked --profile dist --package keyrum --config 'build.rustflags=["-Cforce-unwind-tables=no"]'
-fi
+mkdir -p "${binary%/*}"
+# Replace the old binary instead of overwriting it, because it may be a hard link into Cargo's cache.
+strip -o "$binary.stripped" "$unstripped"
+mv -f "$binary.stripped" "$binary"
 
 if [[ $os == linux && $# == 0 ]]; then
   needs=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -1)

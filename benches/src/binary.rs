@@ -1,7 +1,7 @@
 //! Builds or locates the `keyrum` binary that a run measures, and identifies it by hash, profile and commit.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ pub(crate) struct Binary {
 }
 
 impl Binary {
-    /// Builds `keyrum` in this program's target directory. Returns its path and identity.
+    /// Builds `keyrum` in this program's target directory, for `dist` as the packages do. Returns its path and identity.
     pub(crate) fn build(profile: &str) -> Result<(PathBuf, Self), Failure> {
         let current_exe = std::env::current_exe()?;
         let (Some(_), Some(target_dir)) =
@@ -48,12 +48,19 @@ impl Binary {
                     .into(),
             );
         };
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args(["build", "--package", "keyrum", "--profile", profile]);
+        let is_shipped = profile == "dist";
+        let mut cargo = if is_shipped {
+            Command::new(repository().join("packages/binary.sh"))
+        } else {
+            let mut cargo =
+                Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+            cargo.args(["build", "--package", "keyrum", "--profile", profile]);
+            cargo
+        };
         cargo
-            .arg("--target-dir")
-            .arg(target_dir)
-            .current_dir(repository());
+            .env("CARGO_TARGET_DIR", target_dir)
+            .current_dir(repository())
+            .stderr(Stdio::inherit());
         // `cargo run` sets these. Build scripts watch them, so cargo would rebuild most dependencies.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
@@ -62,10 +69,10 @@ impl Binary {
             }
         }
         let source = working_tree(repository());
-        let status = cargo.status().map_err(|error| {
+        let built = cargo.output().map_err(|error| {
             format!("cannot start cargo ({error}); name a binary with --keyrum")
         })?;
-        if !status.success() {
+        if !built.status.success() {
             return Err("cannot build keyrum".into());
         }
         if working_tree(repository()) != source {
@@ -75,7 +82,11 @@ impl Binary {
             );
         }
         let directory = if profile == "dev" { "debug" } else { profile };
-        let path = target_dir.join(directory).join("keyrum");
+        let path = if is_shipped {
+            String::from_utf8(built.stdout)?.trim_end().into()
+        } else {
+            target_dir.join(directory).join("keyrum")
+        };
         Ok((path.clone(), Self::identify(&path, source)?))
     }
 
@@ -148,10 +159,14 @@ pub(crate) fn own_profile() -> Result<String, Failure> {
 
 /// Returns the cargo profile of a binary that is still in its target directory.
 fn profile_of(binary: &Path) -> Option<String> {
-    // Cargo writes a binary to `target/PROFILE`, next to the directory `deps`.
-    let directory = binary
-        .parent()
-        .filter(|directory| directory.join("deps").is_dir())?;
+    // Cargo writes a binary to `target/PROFILE`, next to the directory `deps`. `packages/binary.sh` copies it
+    // to a sibling of `dist`.
+    let directory = binary.parent().filter(|directory| {
+        directory.join("deps").is_dir()
+            || ["dist-pgo", "dist-plain"]
+                .iter()
+                .any(|name| directory.ends_with(name))
+    })?;
     match directory.canonicalize().ok()?.file_name()?.to_str()? {
         "debug" => Some("dev".to_owned()),
         profile => Some(profile.to_owned()),
