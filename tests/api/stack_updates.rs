@@ -74,6 +74,44 @@ async fn kms(dev: &Dev, operation: &str, body: Value) -> Value {
     serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
+/// Catches an update that removes the Deny of a stack that is not loaded, or takes over its role.
+#[test]
+fn an_update_spares_an_absent_stack() {
+    let dir = tempfile::tempdir().unwrap();
+    let role = "R: {Type: AWS::IAM::Role, Properties: {RoleName: app, AssumeRolePolicyDocument: \
+        {Statement: {Effect: Allow, Action: 'sts:AssumeRole', Principal: {Service: lambda.amazonaws.com}}}}}";
+    let deny = "P: {Type: AWS::IAM::Policy, Properties: {PolicyName: guard, Roles: [app], PolicyDocument: \
+        {Statement: {Effect: Deny, Action: '*', Resource: '*'}}}}";
+    for (file, resource) in [("role", role), ("deny", deny), ("empty", "")] {
+        std::fs::write(dir.path().join(file), format!("Resources: {{{resource}}}")).unwrap();
+    }
+    for (stacks, update, error) in [
+        ("a=role b=deny", false, None),
+        ("a=role", false, None),
+        (
+            "a=role",
+            true,
+            Some("inline policy guard from the stack b@"),
+        ),
+        ("c=role", false, None),
+        ("c=role", true, Some("belongs to the stack a@")),
+        ("a=empty b=empty c=role", true, None),
+        ("c=role", true, None),
+    ] {
+        let output = Command::new(keyrum())
+            .args("dev --port=0 --nodes=1 --regions=us-east-1 --data=data".split(' '))
+            .args(stacks.split(' ').flat_map(|stack| ["--seed-file", stack]))
+            .args(update.then_some("--update-stacks"))
+            .args(["--", "true"])
+            .current_dir(&dir)
+            .output()
+            .unwrap();
+        let text = keyrum_tests::combined_output(&output);
+        assert_eq!(output.status.success(), error.is_none(), "{stacks}: {text}");
+        assert!(text.contains(error.unwrap_or_default()), "{stacks}: {text}");
+    }
+}
+
 /// Catches an edit that is not reported, that applies without the flag or not with it, and an update that loses key
 /// material or what the API has added.
 #[tokio::test]

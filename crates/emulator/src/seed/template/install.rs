@@ -26,6 +26,7 @@ use super::catalog::Catalog;
 use super::keys::FinalSettings;
 use super::node::{Position, Result};
 
+mod absent_stacks;
 mod difference;
 mod identity_update;
 mod key_update;
@@ -101,7 +102,14 @@ impl<'a> Installation<'a> {
                     .insert(region.to_string(), [remark.to_owned()].into());
             }
         }
-        let recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
+        let mut recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
+        absent_stacks::protect(
+            &regions,
+            &contents.catalog,
+            [&earlier, &wanted],
+            &mut recorded,
+            update,
+        )?;
         regions.record(&recorded).await?;
         let arns = wanted.iter().map(|resource| resource.arn.clone());
         let missing = arns

@@ -6,6 +6,7 @@ use keyrum_service::KeySeed;
 use keyrum_state::{Identity, StackResource, Stacks};
 use keyrum_types::key_arn;
 
+use super::absent_stacks::companions;
 use super::difference::part;
 use super::identity_update::{arn_if_from_template, parts_of};
 use super::key_update::TAG;
@@ -39,6 +40,12 @@ pub(super) fn of_templates(
     let mut stacks = Stacks::default();
     for stack in &catalog.stacks {
         for (logical_id, resource) in &stack.resources {
+            let mut parts = parts
+                .remove(iam_resource(&resource.arn))
+                .unwrap_or_default();
+            if resource.arn.contains(":iam:") {
+                parts.extend(companions(catalog, stack.account));
+            }
             stacks.insert(StackResource {
                 arn: resource.arn.clone(),
                 stack: stack.name.clone(),
@@ -46,9 +53,7 @@ pub(super) fn of_templates(
                 root: Some(stack.root.clone()),
                 is_retained: resource.is_retained,
                 is_leftover: false,
-                parts: parts
-                    .remove(iam_resource(&resource.arn))
-                    .unwrap_or_default(),
+                parts,
             });
         }
     }
