@@ -112,7 +112,7 @@ def test_a_role_reaches_every_client(project: pytest.Pytester, monkeypatch: pyte
 @pytest.mark.parametrize("way", ["flag", "profile"])
 def test_a_role_of_the_suite_applies(project: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, way: str) -> None:
     """Catches a `--role` that is ignored, and a profile that the explorer's keys hide in a rerun."""
-    flags = ["-o", f"keyrum_flags=--seed-file '{STACK}' --role app"] if way == "flag" else []
+    flags = ["-o", "keyrum_flags=--role app"] if way == "flag" else []
     if way == "profile":
         monkeypatch.setenv("AWS_PROFILE", "app")
     project.makepyfile(CLIENTS + WHOLE_SUITE)
