@@ -62,11 +62,11 @@ impl Comparison<'_> {
     /// Returns the principal's uses of `operations`, which must be the same for all keys of one type.
     pub(crate) fn uses(&self, operations: Operations, cache: &mut Cache) -> Rc<[Use]> {
         let evaluate = || {
-            Rc::from_iter(
-                self.classes(operations)
+            Rc::from_iter(self.classes(operations).into_iter().flat_map(|class| {
+                self.evaluate(class)
                     .into_iter()
-                    .flat_map(|class| self.evaluate(class)),
-            )
+                    .chain(self.unevaluated_uses(class))
+            }))
         };
         // The signature of the lost side has its aliases only if its own rules test them.
         if self.calls.is_some() || self.tests(|origin| origin == Origin::Alias) {
@@ -104,7 +104,12 @@ impl Comparison<'_> {
         let covered = self
             .sides()
             .flat_map(|side| &side.rules)
-            .map(|(rule, _)| rule.operations);
+            .map(|(rule, _)| rule.operations)
+            .chain(
+                self.lost
+                    .unevaluated(operations)
+                    .map(|policy| policy.operations),
+            );
         let mut classes = vec![operations];
         // GetPublicKey has its own key state rule.
         for covered in covered.chain([alone(GrantOperation::GetPublicKey)]) {
@@ -172,6 +177,14 @@ impl Comparison<'_> {
         }
         uses.extend(doubt.map(|doubt| self.missed_use(operations, doubt)));
         uses
+    }
+
+    /// Returns a use for each AWS managed policy that may allow more requests than the authorizer does.
+    fn unevaluated_uses(&self, operations: Operations) -> impl Iterator<Item = Use> {
+        let (lost, operation) = (&self.lost, operations.first());
+        lost.unevaluated(operations)
+            .filter(move |_| lost.delegates(operation) && !allows_every_request(lost, operation))
+            .map(move |policy| self.missed_use(operations, Doubt::ManagedPolicy(policy.clone())))
     }
 
     /// Returns the recorded calls. The record lacks parameters such as the algorithm, so they take those of `simplest`.
@@ -283,11 +296,13 @@ impl Comparison<'_> {
     /// Returns whether a side allows every request that the lost one does, whatever the probes have missed. That is so if
     /// it allows all requests, or if it has every Allow of the lost side and no further Deny.
     fn dispels(&self, doubt: &Doubt, side: &Side<'_>, operation: GrantOperation) -> bool {
-        let mut keys = side
-            .rules_for(operation)
-            .flat_map(|(rule, _)| rule.condition_keys());
-        if !keys.any(|key| is_variable(side, key)) && side.allows(operation, &Probe::default()) {
+        if allows_every_request(side, operation) {
             return true;
+        }
+        if let Doubt::ManagedPolicy(policy) = doubt
+            && (policy.is_regional || !side.actor.unevaluated.contains(policy))
+        {
+            return false;
         }
         let (lost, region) = (&self.lost, side.member.region());
         let [before, after] = [
@@ -303,6 +318,13 @@ impl Comparison<'_> {
             && before.difference(&after).all(|(_, is_deny, ..)| *is_deny)
             && after.difference(&before).all(|(_, is_deny, ..)| !is_deny)
     }
+}
+
+fn allows_every_request(side: &Side<'_>, operation: GrantOperation) -> bool {
+    let mut keys = side
+        .rules_for(operation)
+        .flat_map(|(rule, _)| rule.condition_keys());
+    !keys.any(|key| is_variable(side, key)) && side.allows(operation, &Probe::default())
 }
 
 fn location_key<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a str> {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_authz::{PrincipalKind, matches_wildcards};
 use keyrum_types::{GrantOperation, KeySpec};
 
+use crate::managed_policies::UnevaluatedPolicy;
 use crate::probe::{Field, Probe, translate};
 use crate::rule::{Rule, Test};
 use crate::side::Side;
@@ -31,6 +32,8 @@ pub(crate) enum Doubt {
     Combinations,
     /// Keyrum does not have the principal's policies.
     Principal,
+    /// An AWS managed policy may allow requests that the authorizer denies.
+    ManagedPolicy(UnevaluatedPolicy),
     /// The surviving Region allows the request for another AWS resource, which may be the standby.
     Resource(String),
     /// A recorded call had session policies, which the record omits.

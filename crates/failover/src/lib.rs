@@ -20,6 +20,7 @@ mod derive;
 mod diagnose;
 mod findings;
 mod key_check;
+mod managed_policies;
 mod probe;
 mod recorded;
 mod report;
@@ -101,7 +102,6 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
             calls: &cluster.calls,
         };
         outages.push(outage.run(&mut notes));
-        notes.extend(site.unevaluated_policies_note());
     }
     if missed.is_empty() {
         request.require_results(&outages)?;

@@ -13,6 +13,7 @@ use keyrum_server::service_call::ServiceCall;
 use keyrum_state::{Caller, GrantPrincipal, Key, inspect_key_request, permit_key};
 use keyrum_types::{AccountId, GrantOperation, MultiRegionRole, Region, key_arn};
 
+use crate::managed_policies::UnevaluatedPolicy;
 use crate::probe::Probe;
 use crate::report::Place;
 use crate::rule::{Body, Layer, Operations, Rule, Test};
@@ -208,6 +209,26 @@ impl<'s> Side<'s> {
             named > PrincipalMatch::Account
                 || !self.actor.needs_identity_policy()
                 || strongest(Layer::Identity).is_some()
+                || self.unevaluated(operations).next().is_some()
+        })
+    }
+
+    /// Returns the principal's unevaluated policies that may allow one of the operations.
+    pub(crate) fn unevaluated(
+        &self,
+        operations: Operations,
+    ) -> impl Iterator<Item = &UnevaluatedPolicy> {
+        let policies = self.actor.unevaluated.iter();
+        policies.filter(move |policy| !(policy.operations & operations).is_empty())
+    }
+
+    /// Returns whether the key leaves some request to the principal's identity policies.
+    pub(crate) fn delegates(&self, operation: GrantOperation) -> bool {
+        let is_foreign = self.actor.caller.account != self.member.key.account;
+        self.rules_for(operation).any(|(rule, named)| {
+            rule.layer == Layer::Key
+                && !rule.is_deny
+                && (is_foreign || named == PrincipalMatch::Account)
         })
     }
 

@@ -1,7 +1,7 @@
 //! One Region's state, and its principals with their own rules.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::rc::Rc;
 
 use keyrum_authz::{PrincipalKind, Requester};
@@ -9,9 +9,9 @@ use keyrum_service::HypotheticalCallers;
 use keyrum_state::{Caller, IamSettings, Identity, IdentityName, State, StoredPolicy};
 use keyrum_types::{AccountId, PrincipalName, Region, UnixMillis};
 
+use crate::managed_policies::UnevaluatedPolicy;
 use crate::report::Place;
 use crate::rule::{Interner, Layer, Rule};
-use crate::text::list;
 
 /// The name of the session through which a role acts.
 const SESSION: &str = crate::values::OTHER;
@@ -49,6 +49,7 @@ pub(crate) struct Actor {
     unique_id: String,
     /// The rules of the identity policies and of the permissions boundary.
     pub(crate) rules: Vec<Rc<Rule>>,
+    pub(crate) unevaluated: Vec<UnevaluatedPolicy>,
     pub(crate) has_boundary: bool,
     /// The boundary's ARN, if it is an AWS managed policy whose document Keyrum does not have.
     pub(crate) unknown_boundary: Option<String>,
@@ -116,6 +117,7 @@ impl<'s> Site<'s> {
                 .to_owned(),
             caller: caller.clone(),
             rules: Vec::new(),
+            unevaluated: Vec::new(),
             has_boundary: false,
             unknown_boundary: None,
             may_tag_sessions: caller.undeclared_role().is_some(),
@@ -184,6 +186,11 @@ impl<'s> Site<'s> {
             _ => return,
         };
         for policy in state.policies_of(inline, iam) {
+            if state.is_unevaluated_policy(policy.name) {
+                actor
+                    .unevaluated
+                    .extend(UnevaluatedPolicy::find(policy.name));
+            }
             let (place, title) = if policy.name.starts_with("arn:") {
                 (Place::of(policy.name), resource(policy.name))
             } else {
@@ -245,24 +252,6 @@ impl<'s> Site<'s> {
                 .clone()
                 .filter(|arn| state.is_unevaluated_policy(arn));
         }
-    }
-
-    /// Returns a note on the attached AWS managed policies whose documents Keyrum does not have.
-    pub(crate) fn unevaluated_policies_note(&self) -> Option<String> {
-        let settings = self
-            .state
-            .identities()
-            .filter_map(|record| record.identity.iam_settings());
-        let arns = settings
-            .flat_map(|iam| &iam.attached)
-            .filter(|arn| self.state.is_unevaluated_policy(arn));
-        let names = BTreeSet::from_iter(arns.filter_map(|arn| arn.rsplit('/').next()));
-        (!names.is_empty()).then(|| {
-            format!(
-                "These AWS managed policies count as allowing no use of a key: {}.",
-                list(names)
-            )
-        })
     }
 }
 

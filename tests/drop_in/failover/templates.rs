@@ -128,6 +128,46 @@ async fn a_session_policy_is_unchecked() {
     .await;
 }
 
+/// Catches an unevaluated AWS managed policy that hides a use, and one that is reported although it cannot matter.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_managed_policy_is_unchecked_where_it_can_matter() {
+    let deny = json!({ "Effect": "Deny", "Action": "kms:Decrypt", "Principal": "*",
+        "Condition": { "StringEquals": { "aws:PrincipalType": "AssumedRole" } } });
+    let [mut main, standby] =
+        templates(&json!({ "active": {}, "stricter": { "replica": [deny] } }));
+    let roles = [
+        ("lambda", "service-role/AWSLambdaBasicExecutionRole", [0, 0]),
+        ("secrets", "AWSSecretsManagerClientReadOnlyAccess", [0, 3]),
+        ("tagged", "AmazonDocDBElasticFullAccess", [3, 3]),
+        ("unknown", "PublishedTomorrow", [3, 3]),
+    ];
+    for (name, policy, _) in roles {
+        main["Resources"][name] = json!({ "Type": "AWS::IAM::Role", "Properties": {
+            "RoleName": name, "AssumeRolePolicyDocument": TRUST.parse::<Value>().unwrap(),
+            "ManagedPolicyArns": [format!("arn:aws:iam::aws:policy/{policy}")] } });
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (main, standby) = (
+        write_file(&dir, "main.json", &main.to_string()),
+        write_file(&dir, "standby.json", &standby.to_string()),
+    );
+    let dev = small_cluster(&[
+        &format!("--seed-file=Main={main}"),
+        &format!("--seed-file=Standby@eu-west-1={standby}"),
+    ])
+    .await;
+    control(&dev, "POST", "settle", json!({})).await;
+    let cluster = format!("--endpoint {} --lose us-east-1", dev.ready.endpoint);
+    for (name, policy, codes) in roles {
+        for (key, code) in ["active", "stricter"].into_iter().zip(codes) {
+            let line = format!(
+                "{cluster} --key alias/{key} --principal role/{name} --principal {ACCOUNT}:root"
+            );
+            expect(&line, code, if code == 0 { "ok in" } else { policy }).await;
+        }
+    }
+}
+
 /// Returns the cases by name. Each has a key, a replica, aliases and a role.
 ///
 /// `role` lists changes to a statement of the role for both keys, and `both`, `primary` and `replica` list further

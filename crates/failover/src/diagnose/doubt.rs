@@ -67,8 +67,8 @@ pub(crate) fn undecided(
                 format!("Confirm that they cover the key's ARN in {region}"),
             )
         }
-        Doubt::Principal => {
-            let (reason, fix) = unknown_policy(lost, side, operation);
+        Doubt::Principal | Doubt::ManagedPolicy(_) => {
+            let (reason, fix) = unknown_policy(lost, side, operation, doubt);
             ((Place::of(&side.actor.name), reason), fix.to_owned())
         }
     };
@@ -76,7 +76,7 @@ pub(crate) fn undecided(
         Doubt::Location(_) | Doubt::Resource(_) => (Cause::Condition, "and then"),
         Doubt::Values(_) | Doubt::Combinations => (Cause::Condition, "or"),
         Doubt::SessionPolicy => (Cause::UnknownPolicy, "and then"),
-        Doubt::Principal => (Cause::UnknownPolicy, "or"),
+        Doubt::Principal | Doubt::ManagedPolicy(_) => (Cause::UnknownPolicy, "or"),
     };
     let fix = Fix::Text(format!("{fix}, {conjunction} use --accept-principal."));
     diagnosis(side, cause, place, reason, fix)
@@ -87,7 +87,15 @@ fn unknown_policy(
     lost: &Side<'_>,
     side: &Side<'_>,
     operation: GrantOperation,
+    doubt: &Doubt,
 ) -> (String, &'static str) {
+    if let Doubt::ManagedPolicy(policy) = doubt {
+        let (name, region) = (&policy.name, lost.member.region());
+        let reason = format!(
+            "Keyrum does not evaluate the AWS managed policy {name}, which may allow this only in {region}."
+        );
+        return (reason, "Replace that policy with a copy");
+    }
     if let Some(arn) = side
         .actor
         .unknown_boundary

@@ -1,0 +1,47 @@
+//! Says which uses of a key an AWS managed policy may allow, if the authorizer does not have its document.
+//!
+//! Each line of `managed_policies.txt` has a policy's name and the operations that it covers. It ends with `regional` if
+//! the policy can tell the members of a family apart, for example by a tag. Policies that cover no operation are listed
+//! too, because a name that is missing may allow anything.
+//!
+//! Source: the AWS managed policies as moto 5.2.7 lists them, reduced by `xtask/managed_policies.py`.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use crate::rule::Operations;
+
+/// An attached policy that allows nothing in Keyrum, but may allow a use in AWS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UnevaluatedPolicy {
+    pub(crate) name: String,
+    pub(crate) operations: Operations,
+    /// Whether it may allow a request for one member, but not for another.
+    pub(crate) is_regional: bool,
+}
+
+impl UnevaluatedPolicy {
+    /// Returns the policy with an ARN, or `None` if it is known to allow no use.
+    pub(crate) fn find(arn: &str) -> Option<Self> {
+        static SUMMARIES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+            let lines = include_str!("managed_policies.txt").lines();
+            lines
+                .map(|line| line.split_once(' ').unwrap_or((line, "")))
+                .collect()
+        });
+        let name = arn.rsplit('/').next()?;
+        let summary = SUMMARIES.get(name);
+        let may_have =
+            |word: &str| summary.is_none_or(|words| words.split(' ').any(|other| other == word));
+        let operations = Operations::from_iter(
+            Operations::all()
+                .iter()
+                .filter(|operation| may_have(operation.name())),
+        );
+        (!operations.is_empty()).then(|| Self {
+            name: name.to_owned(),
+            operations,
+            is_regional: may_have("regional"),
+        })
+    }
+}
