@@ -8,6 +8,7 @@
 
 mod cli;
 mod commands;
+mod exit_status;
 #[cfg(test)]
 mod file_encoding_tests;
 mod input_kind;
@@ -56,7 +57,7 @@ fn main() -> ExitCode {
             // The steps that succeeded before the failure must not be lost.
             let _ = output::report_messages(json!({ "error": failure.to_string() }));
             output::print_stderr(&format!("keyrum: {failure}"));
-            ExitCode::FAILURE
+            exit_status::of(&failure)
         }
     }
 }

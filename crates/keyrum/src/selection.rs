@@ -20,9 +20,12 @@ use keyrum_control::discovery::client_environment::{
 use keyrum_control::discovery::confirm::{Listener, listener};
 use keyrum_control::discovery::run_file::RunFile;
 use keyrum_control::discovery::{RunningCluster, ephemeral};
+use keyrum_control::logical_ids::Lookup;
 use keyrum_control::membership::gossip;
 use keyrum_node::topology::Topology;
+use keyrum_types::KeyId;
 
+use crate::exit_status::DistinctFailure;
 use crate::{Failure, cli};
 
 /// The setting that selects the cluster, which is the one with the highest precedence.
@@ -180,6 +183,22 @@ pub(crate) async fn controller(selector: &cli::ClusterSelector) -> Result<Contro
         _ => running_data_dir(selector).await?,
     };
     Ok(Controller::Local(LocalCluster::at(directory)))
+}
+
+/// Returns the key whose logical ID is the value of `flag`. Unless the selected cluster confirms that logical ID, the
+/// value is a usage error, like any other that is no key ID.
+pub(crate) async fn logical_key(
+    selector: &cli::ClusterSelector,
+    flag: &str,
+    lookup: &Lookup,
+) -> Result<KeyId, DistinctFailure> {
+    let found = async {
+        let resolved = controller(selector).await?.resolve(lookup).await?;
+        Ok::<_, Failure>(resolved.require_key_id()?)
+    };
+    found
+        .await
+        .map_err(|cause| DistinctFailure::Usage(format!("{flag} {}: {cause}", lookup.name)))
 }
 
 /// Returns the controller of the selected cluster and its status, for a command that changes nothing. If no setting

@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use futures_util::FutureExt as _;
 use keyrum_control::controller::Controller;
 use keyrum_control::failover::{Place, Report, Request, Source, Status};
+use keyrum_control::signals::Signals;
 use keyrum_emulator::seed::{Position, SeedFile};
 use keyrum_node::deployment::Deployment;
 use keyrum_node::output;
@@ -14,6 +16,7 @@ use keyrum_runtime::Tasks;
 use serde_json::json;
 
 use crate::cli::FailoverCheck;
+use crate::exit_status::DistinctFailure;
 use crate::serve::dev::with_private_cluster;
 use crate::{Failure, selection};
 
@@ -23,8 +26,10 @@ pub(crate) async fn run(args: FailoverCheck, tasks: Tasks) -> Result<ExitCode, F
         Ok(report) => report,
         Err(failure) => {
             output::report("", &json!({ "error": failure.to_string() }))?;
-            output::print_stderr(&format!("keyrum: {failure}"));
-            return Ok(ExitCode::from(2));
+            if failure.is::<DistinctFailure>() {
+                return Err(failure);
+            }
+            return Err(DistinctFailure::Usage(failure.to_string()).into());
         }
     };
     output::report(&report.text, &json!(report))?;
@@ -66,14 +71,20 @@ async fn check(args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
     if cluster.endpoint.is_some() || cluster.data.is_some() || cluster.config.is_some() {
         return Err("--seed-file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into());
     }
-    with_private_cluster(args.deployment, tasks, async |cluster, contents| {
+    let mut signals = Signals::catch()?;
+    let outcome = with_private_cluster(args.deployment, tasks, async |cluster, contents| {
         let mut report = Controller::Local(cluster).check_failover(request).await?;
         if let Some(seeds) = contents.seeds() {
             add_templates(&mut report, seeds);
         }
         Ok(report)
     })
-    .await?
+    .await;
+    // A signal can also arrive while the templates are read or checked, which is not interruptible.
+    if signals.next().now_or_never().is_some() {
+        return Err(DistinctFailure::Interrupted.into());
+    }
+    outcome?
 }
 
 /// Adds each finding's template line, and the resources that Keyrum could not load.

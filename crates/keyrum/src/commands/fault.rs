@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use keyrum_control::controller::Controller;
-use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest};
+use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest, FaultSpec};
 use keyrum_control::host::ProcessState;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
@@ -26,6 +26,11 @@ pub(crate) async fn run(command: cli::Fault) -> Result<ExitCode, Failure> {
         }
         cli::Fault::Inject(args) => (args.fault.into_request()?, args.cluster),
     };
+    if matches!(request.spec, FaultSpec::Hold { .. })
+        && let Some(lookup) = request.spec.clone().take_logical_key()
+    {
+        selection::logical_key(&cluster, "--key", &lookup).await?;
+    }
     inject(&selection::controller(&cluster).await?, request).await
 }
 

@@ -36,11 +36,8 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
         None => None,
         Some(KeyName::Real(id)) => Some(id),
         Some(KeyName::Logical(name)) => {
-            let (controller, lookup) = (
-                selection::controller(&args.cluster).await?,
-                Lookup::of_key(&name, args.region.as_ref()),
-            );
-            Some(controller.resolve(&lookup).await?.require_key_id()?)
+            let lookup = Lookup::of_key(&name, args.region.as_ref());
+            Some(selection::logical_key(&args.cluster, "--key-id", &lookup).await?)
         }
     };
     if let (Some(region), Some(key), Some(at)) = (&args.region, key_id, args.at) {
