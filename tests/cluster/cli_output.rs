@@ -96,6 +96,44 @@ async fn control_characters_from_callers_are_escaped() {
     assert!(json.lines().any(has_description), "{json}");
 }
 
+/// Catches a ready file that rejects or replaces a device or a link to standard output.
+#[test]
+fn the_ready_file_may_be_a_stream() {
+    for (target, is_printed) in [("/dev/null", false), ("/dev/stdout", true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("ready");
+        std::os::unix::fs::symlink(target, &link).unwrap();
+        let line =
+            "dev --regions us-east-1 --nodes 1 --port 0 --data data --ready-file ready -- true";
+        let output = std::process::Command::new(keyrum_tests::keyrum())
+            .args(line.split(' '))
+            .current_dir(&dir)
+            .output()
+            .unwrap();
+        assert!(output.status.success() && link.is_symlink(), "{output:?}");
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).contains("\"endpoint\""),
+            is_printed
+        );
+    }
+}
+
+/// Catches a mistyped key that is no usage error, because it could have been a logical ID.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_key_name_is_a_usage_error() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    for (subcommand, args) in [
+        (
+            "log",
+            &["show", "--region", FIRST_REGION, "--key-id", "typo"][..],
+        ),
+        ("fault", &["hold", "--key", "typo"]),
+    ] {
+        let output = cluster.keyrum(subcommand, args).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+    }
+}
+
 /// Catches a stale ready file that remains after the cluster has stopped or after a failed start.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ready_file_exists_only_while_the_cluster_runs() {

@@ -4,7 +4,9 @@
 //! other `keyrum` commands read it. The *ready file* (`--ready-file`) is for the user's scripts: it appears once the
 //! cluster is ready, and is removed when the cluster stops.
 
-use std::os::unix::fs::MetadataExt;
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
@@ -172,7 +174,14 @@ impl ClusterAddresses {
             stacks,
         })?;
         line.push(b'\n');
-        files::replace(file, &line).map_err(|error| {
+        let written = if is_stream(file) {
+            // Opening a pipe only for writing would wait for a reader.
+            let stream = OpenOptions::new().read(true).write(true).open(file);
+            stream.and_then(|mut stream| stream.write_all(&line))
+        } else {
+            files::replace(file, &line)
+        };
+        written.map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!(
@@ -224,10 +233,21 @@ impl ClusterAddresses {
     }
 }
 
+/// Returns whether a path is a device or a link to a pipe or socket, such as `/dev/null` or `/dev/stdout`. Other programs
+/// need such a path, so the ready file must not replace it.
+fn is_stream(file: &Path) -> bool {
+    file.metadata().is_ok_and(|metadata| {
+        let kind = metadata.file_type();
+        kind.is_char_device() || (file.is_symlink() && (kind.is_fifo() || kind.is_socket()))
+    })
+}
+
 /// Removes the ready file, if it exists. Scripts treat the file as proof that the cluster is ready, so a file from an
 /// earlier run must not remain.
 pub fn remove_ready_file(file: Option<&Path>) -> io::Result<()> {
-    let Some(file) = file else { return Ok(()) };
+    let Some(file) = file.filter(|file| !is_stream(file)) else {
+        return Ok(());
+    };
     match std::fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io::Error::new(
             error.kind(),

@@ -3,7 +3,7 @@
 //! The check works on the parsed command line before any command runs, so a command cannot forget it.
 
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Command};
@@ -103,10 +103,12 @@ impl NamedFiles {
     }
 
     fn problem(&self, flag: &str, file: &Path) -> Option<String> {
-        let metadata = file.metadata().ok().filter(|metadata| !metadata.is_dir())?;
+        let metadata = file.metadata().ok()?;
         if !metadata.is_file() {
-            // The other outputs are written into a pipe or device, but the ready file would take its place.
-            return (flag == "ready-file").then(|| "the path is not a regular file".to_owned());
+            return metadata
+                .file_type()
+                .is_block_device()
+                .then(|| "this would overwrite a disk".to_owned());
         }
         let is_same =
             |other: Metadata| (other.dev(), other.ino()) == (metadata.dev(), metadata.ino());
