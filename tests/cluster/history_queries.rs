@@ -344,6 +344,7 @@ async fn queries_filter_page_and_follow() {
     for (filters, expected) in [
         ("--principal 111122223333", &all[..]),
         ("--principal arn:aws:iam::444455556666:root", &all[..1]),
+        ("--principal 111122223333:federated-user/ada", &[]),
         ("--alias q", &["CreateAlias", "DeleteAlias"]),
         ("--operation DisableKey", &all[2..3]),
         ("--principal 111122223333 --since 1d", &all[2..]),

@@ -14,13 +14,14 @@ mod region;
 pub mod verify;
 
 use keyrum_server::history::LogEntry;
-use keyrum_types::{KeyId, LogIndex, PrincipalError, Region};
+use keyrum_types::{KeyId, LogIndex, PrincipalError, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::causal::{CausalLinks, DeliveryStatus, EntryRef, ReceivedLink, SentLink};
 pub use self::query::{
     Cursor, HistoryQuery, LIMIT_MAX, TimeBound, parse_alias, parse_key, parse_operation,
+    parse_principal,
 };
 use self::region::{HistorySource, RegionNodes};
 use crate::ControlError;
@@ -107,13 +108,19 @@ pub async fn page(
     if let Some(region) = &query.region {
         check_region(cluster, region)?;
     }
-    let (mut query, mut warning) = (query.clone(), None);
-    if let Some(name) = &mut query.principal
+    let mut query = query.clone();
+    let principal = query
+        .principal
+        .as_deref()
+        .map(str::parse::<PrincipalName>)
+        .transpose();
+    let mut warning = principal.as_ref().err().map(ToString::to_string);
+    if let Ok(Some(name)) = &principal
         && (name.account().is_none() || query.cursor.is_none())
         && let Some(identities) = cluster.identities().await
     {
         match identities.resolve_caller(name) {
-            Ok(full_name) => *name = full_name,
+            Ok(full_name) => query.principal = Some(full_name.to_string()),
             // The history also has the entries of deleted principals and undeclared roles.
             Err(error @ PrincipalError::Unknown(..)) => warning = Some(error.to_string()),
             Err(error) => return Err(ControlError::Invalid(error.to_string())),

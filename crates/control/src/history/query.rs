@@ -38,7 +38,7 @@ pub struct HistoryQuery {
     /// Selects only the events of this alias.
     pub alias: Option<AliasName>,
     /// Selects only the entries of this caller.
-    pub principal: Option<PrincipalName>,
+    pub principal: Option<String>,
     /// Selects only the entries of this operation.
     pub operation: Option<String>,
     /// Selects only the entries at or after this time.
@@ -99,13 +99,7 @@ impl HistoryQuery {
             }
             "key_id" => self.key_id = Some(parse_key(value)?),
             "alias" => self.alias = Some(parse_alias(value)?),
-            "principal" => {
-                self.principal = Some(
-                    value
-                        .parse::<PrincipalName>()
-                        .map_err(|error| error.to_string())?,
-                )
-            }
+            "principal" => self.principal = Some(parse_principal(value)?),
             "operation" => self.operation = Some(parse_operation(value)?),
             "since" => self.since = Some(value.parse()?),
             "until" => self.until = Some(value.parse()?),
@@ -210,7 +204,7 @@ impl HistoryQuery {
         HistoryFilter {
             key_id: self.key_id,
             alias: self.alias.clone(),
-            principal: self.principal.as_ref().map(ToString::to_string),
+            principal: self.principal.clone(),
             operation: self.operation.clone(),
             since_ms: self.since.map(resolve),
             until_ms: self.until.map(resolve),
@@ -396,6 +390,18 @@ pub fn parse_alias(text: &str) -> Result<AliasName, String> {
         .strip_prefix("alias/")
         .or(text.split_once(":alias/").map(|(_, name)| name));
     AliasName::new(&format!("alias/{}", name.unwrap_or(text))).map_err(|error| error.to_string())
+}
+
+/// Checks a principal filter. Besides a [`PrincipalName`], it may name a kind of principal that never calls Keyrum, such
+/// as a federated user, and then matches no entry.
+pub fn parse_principal(text: &str) -> Result<String, String> {
+    let has_kind =
+        PrincipalName::split_account(text).is_some_and(|(_, resource)| resource.contains('/'));
+    match text.parse::<PrincipalName>() {
+        Ok(name) => Ok(name.to_string()),
+        Err(_) if has_kind => Ok(text.to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// Returns the name under which the history records an operation.

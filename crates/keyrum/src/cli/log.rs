@@ -3,9 +3,11 @@
 use std::num::NonZeroUsize;
 
 use clap::{Args, Subcommand};
-use keyrum_control::history::{TimeBound, parse_alias, parse_key, parse_operation};
+use keyrum_control::history::{
+    TimeBound, parse_alias, parse_key, parse_operation, parse_principal,
+};
 use keyrum_control::logical_ids::KeyName;
-use keyrum_types::{AliasName, KeyId, PrincipalName, Region};
+use keyrum_types::{AliasName, KeyId, Region};
 
 use super::ClusterSelector;
 use super::headings::FILTERS;
@@ -54,8 +56,8 @@ pub(crate) struct LogShow {
     #[arg(long, value_name = "NAME", value_parser = parse_alias, help_heading = FILTERS)]
     pub(crate) alias: Option<AliasName>,
     /// Show only this caller's entries: app, role/app, 111122223333:role/app, an ARN, an account ID or a service
-    #[arg(long, value_name = "NAME", help_heading = FILTERS)]
-    pub(crate) principal: Option<PrincipalName>,
+    #[arg(long, value_name = "NAME", value_parser = parse_principal, help_heading = FILTERS)]
+    pub(crate) principal: Option<String>,
     /// Show only the entries of this operation, such as PutKeyPolicy
     #[arg(long, value_name = "NAME", value_parser = parse_operation, help_heading = FILTERS)]
     pub(crate) operation: Option<String>,
