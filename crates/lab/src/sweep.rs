@@ -4,6 +4,7 @@
 //! Each varied setting is an [`Axis`], and each combination is a [`Cell`].
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use serde_json::{Value, json};
@@ -71,23 +72,37 @@ pub struct Spread {
 /// A statistic's name in JSON and CSV files, and its value.
 type Statistic = (&'static str, fn(Spread) -> f64);
 
-/// The statistics in groups. A CSV file has the first group for all metrics, and then the second.
-const STATISTICS: [&[Statistic]; 2] = [
-    &[
-        ("median", |spread| spread.median),
-        ("min", |spread| spread.min),
-        ("max", |spread| spread.max),
-    ],
-    &[("p10", |spread| spread.p10), ("p90", |spread| spread.p90)],
+const STATISTICS: [Statistic; 5] = [
+    ("median", |spread| spread.median),
+    ("min", |spread| spread.min),
+    ("max", |spread| spread.max),
+    ("p10", |spread| spread.p10),
+    ("p90", |spread| spread.p90),
 ];
 
-/// Returns the numeric columns of a CSV file.
-fn csv_columns() -> impl Iterator<Item = (&'static Metric, &'static Statistic)> {
-    STATISTICS.into_iter().flat_map(|group| {
-        METRICS
-            .iter()
-            .flat_map(move |metric| group.iter().map(move |statistic| (metric, statistic)))
-    })
+/// The blocks of numeric columns in a CSV file, as ranges of [`METRICS`] and [`STATISTICS`]. `replay` follows the first
+/// block. Programs read columns by position, so a new metric or statistic needs a new block at the end.
+const CSV_BLOCKS: [(Range<usize>, Range<usize>); 3] =
+    [(0..17, 0..3), (17..23, 0..3), (0..23, 3..5)];
+const _: () = assert!(
+    METRICS.len() == 23 && STATISTICS.len() == 5,
+    "extend CSV_BLOCKS"
+);
+
+/// Returns the fields of a CSV row that follow the settings and the counts.
+fn csv_results(replay: &str, field: impl Fn(&Metric, &Statistic) -> String) -> Vec<String> {
+    let mut fields = Vec::new();
+    for (index, (metrics, statistics)) in CSV_BLOCKS.into_iter().enumerate() {
+        for metric in &METRICS[metrics] {
+            fields.extend(
+                STATISTICS[statistics.clone()]
+                    .iter()
+                    .map(|statistic| field(metric, statistic)),
+            );
+        }
+        fields.extend((index == 0).then(|| replay.to_owned()));
+    }
+    fields
 }
 
 /// One combination of settings, and the results of its runs.
@@ -255,26 +270,18 @@ impl Sweep {
     pub fn csv(&self) -> String {
         let names = self.axes.iter().map(|axis| axis.name.clone());
         let statuses = Cell::default().counts().map(|(word, _)| word.to_owned());
-        let metrics = csv_columns().map(|(metric, (part, _))| format!("{}_{part}", metric.name));
-        let mut text = csv_row(
-            names
-                .chain(statuses)
-                .chain(metrics)
-                .chain(["replay".to_owned()]),
-        );
+        let metrics = csv_results("replay", |metric, (part, _)| {
+            format!("{}_{part}", metric.name)
+        });
+        let mut text = csv_row(names.chain(statuses).chain(metrics));
         for cell in &self.cells {
             let settings = cell.settings.iter().map(|setting| setting.value.clone());
             let statuses = cell.counts().map(|(_, runs)| runs.to_string());
-            let metrics = csv_columns().map(|(metric, (_, value))| {
+            let metrics = csv_results(&cell.replay, |metric, (_, value)| {
                 cell.spread(metric)
                     .map_or(String::new(), |spread| format!("{:.3}", value(spread)))
             });
-            text += &csv_row(
-                settings
-                    .chain(statuses)
-                    .chain(metrics)
-                    .chain([cell.replay.clone()]),
-            );
+            text += &csv_row(settings.chain(statuses).chain(metrics));
         }
         text
     }
@@ -290,8 +297,7 @@ impl Sweep {
                 let spread = cell.spread(metric)?;
                 let statistics = STATISTICS
                     .into_iter()
-                    .flatten()
-                    .map(|(name, value)| (*name, value(spread)));
+                    .map(|(name, value)| (name, value(spread)));
                 Some((metric.name, Value::from_iter(statistics)))
             });
             json!({
