@@ -349,12 +349,13 @@ async fn a_service_uses_its_grant_for_the_source_that_it_names() {
 const LASTING: &str = "KeyrumCreateSession&Role=function&SurviveReset=true";
 
 /// Catches a lasting session that ends with a reset, or that outlives its role or its trust, and a reset that keeps an
-/// ordinary session.
+/// ordinary session. Also catches trust that is evaluated for another Region than the one that issued the session.
 #[tokio::test]
 async fn only_a_lasting_session_survives_a_reset() {
     let dev = small_cluster(&[]).await;
     let create_role = async |effect: &str| {
-        let trust = json!({ "Statement": { "Effect": effect, "Principal": { "Service": "lambda.amazonaws.com" }, "Action": "sts:AssumeRole" } });
+        let trust = json!({ "Statement": { "Effect": effect, "Principal": { "Service": "lambda.amazonaws.com" }, "Action": "sts:AssumeRole",
+            "Condition": { "StringEquals": { "aws:RequestedRegion": DEFAULT_REGION } } } });
         iam(
             &dev,
             &format!("CreateRole&RoleName=function&AssumeRolePolicyDocument={trust}"),

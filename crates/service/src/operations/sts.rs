@@ -17,7 +17,7 @@ use std::sync::Arc;
 use keyrum_authz::{MalformedPolicy, PrincipalKind};
 use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, Feature, NoFallback, Role, State};
-use keyrum_types::{AccountId, UnixMillis};
+use keyrum_types::{AccountId, Region, UnixMillis};
 use zeroize::Zeroizing;
 
 use crate::identities::fallback::{explain_unknown_role, warn_about_fallback};
@@ -72,6 +72,8 @@ pub struct AssumeRoleInput {
     pub applicant: Applicant,
     /// Whether the session outlives a reset. Only `KeyrumCreateSession` can set it.
     pub is_lasting: bool,
+    /// The Region that issued a lasting session whose trust is evaluated again. Clients cannot set it.
+    pub issued_in: Option<Region>,
     /// The session's access key ID, if another emulator has chosen it. Clients cannot set it.
     pub access_key: Option<String>,
     /// Whether another emulator has the role, for example from a CloudFormation stack. Clients cannot set it.
@@ -399,7 +401,7 @@ impl Service {
         let session = self.new_role_session(request.principal(role), request);
         let credentials = if input.is_lasting {
             TemporaryCredentials::new(session, token_bytes_min, |session| {
-                lasting::token(input, session)
+                lasting::token(input, session, state.region())
             })
         } else {
             self.issue_credentials(state, session, token_bytes_min)?

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, State};
-use keyrum_types::{UnixMillis, record};
+use keyrum_types::{Region, UnixMillis, record};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -27,6 +27,7 @@ struct Token {
     session_name: Option<String>,
     issued: UnixMillis,
     expires: UnixMillis,
+    region: Region,
 }
 
 /// Returns whether a session token has no secret, so that only an endpoint that accepts any credentials may honor it.
@@ -35,7 +36,7 @@ pub fn is_unverified_token(token: &str) -> bool {
 }
 
 /// Returns the token of a lasting session.
-pub(super) fn token(input: &AssumeRoleInput, session: &Session) -> String {
+pub(super) fn token(input: &AssumeRoleInput, session: &Session, region: &Region) -> String {
     let token = Token {
         access_key: session.access_key.clone(),
         role_arn: input.role_arn.clone().unwrap_or_default(),
@@ -46,6 +47,7 @@ pub(super) fn token(input: &AssumeRoleInput, session: &Session) -> String {
         session_name: input.session_name.clone(),
         issued: session.issued,
         expires: session.expires,
+        region: region.clone(),
     };
     let mut bytes = Vec::new();
     record::append(&mut bytes, &token);
@@ -93,8 +95,15 @@ impl Service {
         if self.inner.world.clock.now() >= token.expires {
             return Err(CredentialError::Expired);
         }
+        // Like any other session, this one is valid in all Regions of the cluster, whatever their partition.
+        let (from, to) = (token.region.partition(), self.region().partition());
         let input = AssumeRoleInput {
-            role_arn: Some(token.role_arn.clone()),
+            role_arn: Some(token.role_arn.replacen(
+                &format!("arn:{from}:"),
+                &format!("arn:{to}:"),
+                1,
+            )),
+            issued_in: Some(token.region.clone()),
             session_name: token.session_name.clone(),
             applicant: Applicant::TrustedService(token.source_arn.clone()),
             ..AssumeRoleInput::default()

@@ -390,6 +390,9 @@ impl<'r> AssumeRoleContext<'r> {
         let one = |value: &str| ConditionValues::One(Cow::Owned(value.to_owned()));
         let mut conditions =
             BTreeMap::from([("sts:rolesessionname".to_owned(), one(session_name))]);
+        if let Some(region) = &input.issued_in {
+            conditions.insert("aws:requestedregion".to_owned(), one(region.as_str()));
+        }
         if let Some(id) = &input.external_id {
             conditions.insert("sts:externalid".to_owned(), one(id));
         }
