@@ -146,9 +146,10 @@ def _explore(item: pytest.Item) -> Exploration:
     if regions := config.getini("keyrum_regions"):
         arguments.append(f"--regions={','.join(regions)}")
     flags, explore_args = [*for_seeds(seed_files(config), {}), *dev_flags(config)], item_settings(item).explore_args
-    # Seed files among the explorer's own arguments replace those of the fixture.
-    if extract(explore_args, "--seed-file")[0]:
-        flags = extract(flags, "--seed-file")[1]
+    # The last seed file among the explorer's own arguments replaces all others, so that a marker overrides an option.
+    seed_file, explore_args = extract(explore_args, "--seed-file")
+    if seed_file is not None:
+        flags = [*for_seeds([seed_file], {}), *extract(flags, "--seed-file")[1]]
     arguments += [*cluster_arguments(flags), *explore_args]
     try:
         if reports := config.getoption("keyrum_explore_reports"):

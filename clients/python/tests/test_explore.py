@@ -222,6 +222,16 @@ def test_no_process_outlives_pytest(pytester: pytest.Pytester, how: signal.Signa
     _wait_until(lambda: not _is_locked(lock) and not any(_is_running(pid) for pid in lock.read_text().split()))
 
 
+def test_a_marker_replaces_the_seed_file(pytester: pytest.Pytester) -> None:
+    """Catches seed files that accumulate across the options and a marker."""
+    pytester.makeini("[pytest]\nkeyrum_explore_args = --seed-file missing.yaml")
+    pytester.makefile(".yaml", seed=SEED)
+    marker = '@pytest.mark.keyrum(explore_args=["--seed-file=seed.yaml"])'
+    pytester.makepyfile(f"import pytest\n{marker}\ndef test_it(keyrum_cluster): pass")
+    result = pytester.runpytest_subprocess("--keyrum-explore")
+    result.stdout.fnmatch_lines(["keyrum explore: *1 without KMS calls*"])
+
+
 def test_dev_flags_become_explorer_arguments() -> None:
     flags = "--seed s.yaml --audit=a --audit-required --tls-cert c --tls-key k --account 1 --request-quotas=0.1"
     assert cluster_arguments([*flags.split(), "--seed-file=b=t.yaml"]) == [
