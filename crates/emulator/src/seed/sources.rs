@@ -3,13 +3,16 @@
 use std::path::Path;
 
 use keyrum_node::deployment::SeedSource;
-use keyrum_types::text;
+use keyrum_types::{KeyFamily, Origin, text};
 
 use super::template::{self, Position, Problem, StackFiles, TemplateSource, position};
-use super::yaml::LineError;
+use super::yaml::{LineError, misread_line};
 use super::{
     LineNumber, SeedDefaults, SeedFile, SeedFileError, SeedFileKey, first_rejected, parse,
 };
+
+/// The largest file that is searched for the cause of an error.
+const REREAD_BYTES_MAX: u64 = 16 << 20;
 
 fn invalid(file: &Path, line: u64, problem: impl Into<String>) -> SeedFileError {
     SeedFileError::Invalid {
@@ -17,6 +20,21 @@ fn invalid(file: &Path, line: u64, problem: impl Into<String>) -> SeedFileError 
         line: LineNumber(line),
         problem: problem.into(),
     }
+}
+
+/// Returns the error for a problem in a file's text, which also names a line that may be the real cause.
+fn invalid_text(file: &Path, line: u64, mut problem: String) -> SeedFileError {
+    // A pipe cannot be read again, and an oversized nested template must not be.
+    if file
+        .metadata()
+        .is_ok_and(|file| file.is_file() && file.len() <= REREAD_BYTES_MAX)
+        && let Ok(Some(text)) = read_text(file)
+        && let Some((line, cause)) = misread_line(&text)
+        && !problem.contains(cause)
+    {
+        problem += &format!(" (see line {line}: {cause})");
+    }
+    invalid(file, line, problem)
 }
 
 /// Returns the text of a file, or `None` for a `cdk.out` directory.
@@ -68,7 +86,7 @@ impl SeedFile {
         }
         if !templates.is_empty() {
             let added = seeds.add_templates(&templates, defaults);
-            added.map_err(|Problem { at, text, .. }| invalid(&at.file, at.line, text))?;
+            added.map_err(|Problem { at, text, .. }| invalid_text(&at.file, at.line, text))?;
         } else if !defaults.parameters.is_empty() {
             let problem =
                 "--seed-parameter has no effect, because the file is not a CloudFormation template";
@@ -82,6 +100,17 @@ impl SeedFile {
         }
     }
 
+    /// Returns the position of the first key for which Keyrum generates an RSA key pair. No simulation's seed controls that.
+    pub fn first_generated_rsa_key(&self) -> Option<Position> {
+        let key = self.keys.iter().find(|SeedFileKey { seed, .. }| {
+            seed.spec.family() == KeyFamily::Rsa
+                && seed.origin != Origin::External
+                && seed.materials.is_empty()
+        })?;
+        let (file, line) = (key.file.as_path().into(), key.line);
+        Some(Position { file, line })
+    }
+
     /// Adds the keys of a file in the format of Keyrum or local-kms.
     fn add_keys(
         &mut self,
@@ -91,9 +120,13 @@ impl SeedFile {
     ) -> Result<(), SeedFileError> {
         let (file, mut skipped) = (source.path.as_path(), Vec::new());
         if let Some(stack) = &source.stack {
-            let problem = format!(
-                "the file is not a CloudFormation template; remove the stack name {stack} from --seed-file"
-            );
+            let problem = if text.trim().is_empty() {
+                format!("the file is empty, but must have the template of the stack {stack}")
+            } else {
+                format!(
+                    "the file is not a CloudFormation template; remove the stack name {stack} from --seed-file"
+                )
+            };
             return Err(invalid(file, 1, problem));
         }
         let region = source.region.as_ref().unwrap_or(defaults.region);
@@ -107,7 +140,7 @@ impl SeedFile {
             &mut skipped,
         );
         self.keys
-            .extend(keys.map_err(|LineError(line, problem)| invalid(file, line, problem))?);
+            .extend(keys.map_err(|LineError(line, problem)| invalid_text(file, line, problem))?);
         let locate = |LineError(line, problem)| {
             (
                 Position {

@@ -8,6 +8,10 @@ use serde::de::DeserializeOwned;
 use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::{Error, NonFiniteFloatPolicy, Options, UserMessageFormatter};
 
+pub(super) use misread::misread_line;
+
+mod misread;
+
 /// The number of values that a file of any size may expand to.
 const VALUES_BASE: usize = 250_000;
 /// The number of additional values for each byte of the file.

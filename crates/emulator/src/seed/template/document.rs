@@ -11,6 +11,7 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError};
 
 use super::node::{Map, Node, Position, Result, Value};
 use super::quoted_text;
+use crate::seed::yaml::misread_line;
 
 /// The largest file. CloudFormation accepts 1 MB, but CDK's manifests can be larger.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -87,7 +88,7 @@ fn check_size(file: &Path, bytes: usize) -> Result<()> {
 pub(super) fn parse_value(text: &str, at: &Position) -> Result<Node> {
     let mut reader = Reader::default();
     let node = reader
-        .parse(&at.file, text)
+        .parse_leniently(&at.file, text)
         .map_err(|problem| at.problem(problem.text))?;
     // CloudFormation passes such a text on unread, and the services are strict.
     if !reader.warnings.is_empty() {
@@ -129,6 +130,14 @@ impl Reader {
     }
 
     pub(super) fn parse(&mut self, file: &Path, text: &str) -> Result<Node> {
+        let document = self.parse_leniently(file, text)?;
+        if let Some((line, cause)) = misread_line(text) {
+            self.warnings.push((position(file, line), cause.to_owned()));
+        }
+        Ok(document)
+    }
+
+    fn parse_leniently(&mut self, file: &Path, text: &str) -> Result<Node> {
         check_size(file, text.len())?;
         let (start, mut text) = (position(file, 1), Cow::Borrowed(text));
         self.charge(&start, text.len())?;
