@@ -1,4 +1,5 @@
-//! Warns about dependencies that CloudFormation would reject: cycles, unknown resources and repeated exports.
+//! Warns about dependencies that CloudFormation would reject: cycles, unknown resources, repeated exports, and parameters
+//! that do not fit a nested stack.
 //!
 //! Keyrum computes IDs before it creates anything, so it can load a key and a role that name each other. AWS cannot.
 
@@ -7,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::functions::{Evaluator, Scope};
 use super::node::{Node, Result, is_listed};
 use super::report::Report;
+use super::resource::check_declaration;
 use super::stacks::Resource;
 
 /// The properties that SAM moves to the role that it generates.
@@ -52,6 +54,10 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
     }
     let mut graph = Graph::new();
     for (index, scope) in evaluator.scopes().enumerate() {
+        // A stack's exports exist only once its nested stacks are complete.
+        if let Some((parent, _)) = scope.stack.parent {
+            graph.entry(parent).or_default().insert(index);
+        }
         for name in check_stack(scope, report) {
             let Some(found) = exporters.get(&(scope.stack.target.place(), name.clone())) else {
                 continue;
@@ -92,6 +98,8 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
         if !scope.is_deployed(&resource.node).unwrap_or(false) {
             continue;
         }
+        check_declaration(scope, resource, report);
+        check_nested_parameters(scope, resource, report);
         let references = References::of(scope, resource);
         // A transform generates further resources.
         for name in references
@@ -116,6 +124,32 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
         ));
     }
     imports
+}
+
+/// Compares the parameters that a resource passes to its nested stack with those that the stack declares.
+fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut Report) {
+    let Some(child) = resource.child else {
+        return;
+    };
+    let (id, template) = (&resource.id, &scope.evaluator.stacks[child].template);
+    // A value that is only `AWS::NoValue` is not passed.
+    let Ok(passed) = scope.property(resource, "Parameters") else {
+        return;
+    };
+    let passed = passed.unwrap_or_else(|| resource.node.at.map([]));
+    let Ok(values) = passed.map() else {
+        return;
+    };
+    for name in values.keys() {
+        if template.find(&["Parameters", name]).is_none() {
+            report.warn(&passed.at, format!("CloudFormation would reject {id}, because its template has no parameter {name}; correct the name"));
+        }
+    }
+    for (name, definition) in template.entries_of("Parameters").into_iter().flatten() {
+        if definition.find(&["Default"]).is_none() && !values.contains_key(name) {
+            report.warn(&passed.at, format!("CloudFormation would reject {id}, because its parameter {name} has no value; pass one in `Parameters`"));
+        }
+    }
 }
 
 impl<'a> References<'a> {

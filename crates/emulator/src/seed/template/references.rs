@@ -96,7 +96,17 @@ impl<'a> Scope<'a> {
                 let (id, attribute) = name.split_once('.').unwrap_or((name, ""));
                 return match self.stack.resources.get(id) {
                     Some(resource) => self.attribute(resource, attribute, name, at),
-                    // SAM generates further resources, such as ServerlessRestApi.
+                    // SAM generates these for the events that name no API.
+                    None if matches!(name, "ServerlessRestApi" | "ServerlessHttpApi")
+                        && self.stack.uses_sam()
+                        && self.supplied(name).is_none() =>
+                    {
+                        Ok(Node {
+                            derived_from: Some(name.into()),
+                            ..at.text(format!("{:010x}", target.hash(name) >> 88))
+                        })
+                    }
+                    // SAM generates further resources.
                     None => {
                         self.supplied_or(name, "is not a parameter or resource of the template", at)
                     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::functions::Scope;
 use super::node::{Node, Result, Value, is_listed};
 use super::report::Report;
-use super::stacks::Resource;
+use super::stacks::{Resource, SAM_TRANSFORM};
 
 const ATTRIBUTES: &str = "Type Properties Condition DependsOn DeletionPolicy UpdateReplacePolicy Metadata CreationPolicy UpdatePolicy";
 
@@ -27,6 +27,32 @@ pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Resu
         );
     }
     Ok(())
+}
+
+/// Warns if CloudFormation would reject the logical ID or the type of a resource, whether or not Keyrum loads it.
+pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &mut Report) {
+    let (id, kind, at) = (&resource.id, &resource.kind, &resource.node.at);
+    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
+    if !is_word(id) && resource.sam_owner.is_none() {
+        report.warn(
+            at,
+            format!(
+                "CloudFormation would reject the logical ID {id:?}; use only letters and digits"
+            ),
+        );
+    }
+    let parts = Vec::from_iter(kind.split("::"));
+    if parts[0] != "Custom" && (parts.len() < 3 || !parts.into_iter().all(is_word)) {
+        let text = format!(
+            "{id} is not loaded, and CloudFormation would reject its type {kind:?}; write a type such as AWS::KMS::Key"
+        );
+        report.warn(at, text.clone());
+        // It may have been meant as a policy.
+        report.catalog.unchecked.push((at.clone(), text));
+    }
+    if kind.starts_with("AWS::Serverless::") && !scope.stack.uses_sam() {
+        report.warn(at, format!("CloudFormation would reject the type {kind}; add `Transform: {SAM_TRANSFORM}` to the template"));
+    }
 }
 
 /// A resource that Keyrum loads.

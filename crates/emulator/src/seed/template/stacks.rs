@@ -15,6 +15,7 @@ use super::overrides::Overrides;
 const FILES_MAX: usize = 500;
 const SECTIONS: &str = "AWSTemplateFormatVersion Description Metadata Parameters Rules Mappings Conditions Transform Globals Hooks Resources Outputs";
 
+pub(super) const SAM_TRANSFORM: &str = "AWS::Serverless-2016-10-31";
 pub(super) const KEY: &str = "AWS::KMS::Key";
 pub(super) const REPLICA_KEY: &str = "AWS::KMS::ReplicaKey";
 pub(super) const ROLE: &str = "AWS::IAM::Role";
@@ -61,6 +62,18 @@ pub(super) struct Resource {
 pub(super) enum SamOwner {
     Function,
     StateMachine,
+}
+
+impl Stack {
+    pub(super) fn uses_sam(&self) -> bool {
+        let transforms = self
+            .template
+            .find(&["Transform"])
+            .map_or(&[][..], Node::one_or_many);
+        transforms
+            .iter()
+            .any(|name| matches!(name.text(), Ok(SAM_TRANSFORM)))
+    }
 }
 
 impl Target {
@@ -281,7 +294,7 @@ fn check_sections(template: &Node) -> Result<()> {
         .map_or(&[][..], Node::one_or_many)
     {
         let name = transform.text().unwrap_or_default();
-        if !is_listed("AWS::Serverless-2016-10-31 AWS::LanguageExtensions", name)
+        if ![SAM_TRANSFORM, "AWS::LanguageExtensions"].contains(&name)
             && !name.starts_with("AWS::SecretsManager-")
         {
             return Err(transform

@@ -602,3 +602,75 @@ fn files_share_one_budget() {
     let problem = (0..20).find_map(|_| reader.parse(Path::new("app.yaml"), &text).err());
     assert!(problem.unwrap().text.contains("too large together"));
 }
+
+/// Catches a mistyped resource that is skipped or renamed without a warning, and a warning about harmless text.
+#[test]
+fn mistyped_resources_get_a_warning() {
+    for (template, expected) in [
+        (
+            "Resources:\n  A: {Type: \u{a0}AWS::KMS::Key}",
+            "line 2: the line contains a non-ASCII space",
+        ),
+        ("Resources: {A: {Type: “AWS::KMS::Key”}}", "curly quotes"),
+        (
+            "{\"Resources\": {\n/* c */ \"A\": {\"Type\": \"AWS::KMS::Key\"}}}",
+            "line 2: the line contains a comment",
+        ),
+        ("Resources: {A: {Type: AWS:IAM::Policy}}", "A is not loaded"),
+        (
+            "Resources: {My-Key: {Type: AWS::KMS::Key}}",
+            "reject the logical ID",
+        ),
+        (
+            "Resources: {A: {Type: AWS::Serverless::Function}}",
+            "add `Transform",
+        ),
+    ] {
+        check(template, &[], &[expected]);
+    }
+    for template in [
+        "Description: a “b”\u{a0}c\nMetadata: [/*, '\u{a0}']\nResources: {A: {Type: Custom::a-b}}",
+        r#"{"Description": "\" it's “http://a/*”", "Resources": {"A": {"Type": "A::B::C::MODULE"}}}"#,
+    ] {
+        let text = describe(Path::new("app.yaml"), Some(template), &[]);
+        assert!(
+            text.contains("skipped A") && !text.contains("warning"),
+            "{text}"
+        );
+    }
+}
+
+/// Catches a misspelled parameter that silently leaves a nested stack with its default, and a cycle through the parent.
+#[test]
+fn undeployable_nested_stacks_get_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let child = "Parameters: {Stage: {Type: String, Default: dev}, Team: {Type: String}}
+Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !ImportValue shared}}}";
+    std::fs::write(dir.path().join("child.yaml"), child).unwrap();
+    for (parameters, export, expected) in [
+        ("Team: !Ref AWS::Region", "other", None),
+        ("Team: a, Stag: prod", "other", Some("no parameter Stag")),
+        ("Stage: prod", "other", Some("Team has no value")),
+        ("Team: a", "shared", Some("app -> app-Child -> app")),
+    ] {
+        let parent = format!("Resources:
+  Child: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: child.yaml, Parameters: {{{parameters}}}}}}}
+Outputs: {{Name: {{Value: a, Export: {{Name: {export}}}}}}}");
+        let text = describe(&dir.path().join("app.yaml"), Some(&parent), &[]);
+        assert_eq!(text.contains("warning"), expected.is_some(), "{text}");
+        assert!(
+            text.contains(expected.unwrap_or("stack app-Child")),
+            "{text}"
+        );
+    }
+}
+
+/// Catches a request for the ID of the API that SAM generates, which AWS never asks for.
+#[test]
+fn the_implicit_api_of_sam_has_an_id() {
+    let key = with_key("Tags: [{Key: T, Value: !Ref ServerlessRestApi}]");
+    check(&key, &[], &["is not a parameter or resource"]);
+    let template = format!("Transform: AWS::Serverless-2016-10-31\n{key}");
+    check(&template, &[], &["(T, "]);
+    check(&template, &["ServerlessRestApi=own"], &["(T, own)"]);
+}
