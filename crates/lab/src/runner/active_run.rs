@@ -1,0 +1,253 @@
+//! Drives a run on real processes through its phases: the faults, the recovery and the final reads.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use keyrum_control::Failure;
+use keyrum_runtime::World;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::fault_schedule::FaultSchedule;
+use super::inject::ScenarioInjector;
+use super::observer::Observations;
+use super::program::{Program, ProgramResult};
+use super::{POLL_INTERVAL, left_behind};
+use crate::experiment::{CheckResult, Experiment};
+use crate::script::ControlRequests;
+use crate::script::interpreter::ScriptRun;
+use crate::state_checks::Finding;
+use crate::workload::cluster_map::ClusterMap;
+use crate::workload::{ClientProgress, Phase, WorkloadContext};
+
+/// How long the clients may take to finish their last calls and become idle (*quiesce*). A call takes up to 9 s, and
+/// after another 5 s it is certain whether the call was applied.
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the clients may take for their final reads.
+const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The state of a run in progress.
+pub(super) struct ActiveRun {
+    pub(super) started_at: Instant,
+    pub(super) duration: Duration,
+    pub(super) recovery_timeout: Duration,
+    pub(super) observations: Observations,
+    pub(super) context: WorkloadContext,
+    pub(super) client_progress: Vec<Rc<ClientProgress>>,
+    pub(super) script: Option<(Rc<ScriptRun>, ControlRequests)>,
+    pub(super) injector: ScenarioInjector,
+    pub(super) program: Option<Program>,
+    pub(super) program_limit: Duration,
+    pub(super) cluster_access: ClusterAccess,
+}
+
+/// The access to the cluster that is needed to list the keys and grants that clients left behind.
+#[derive(Clone)]
+pub(super) struct ClusterAccess {
+    /// Whether the run lists them: for a program, and for a scenario that expects a verdict of `left-behind`.
+    pub(super) is_inspected: bool,
+    pub(super) world: World,
+    pub(super) cluster_map: Rc<ClusterMap>,
+    pub(super) seeded_keys: BTreeSet<String>,
+}
+
+/// The results of a run, apart from the clients' history.
+#[derive(Default)]
+pub(super) struct RunOutcome {
+    /// When the clients were told to stop.
+    pub(super) load_until_us: u64,
+    /// When the cluster had recovered and all clients were idle. `None` if that never happened.
+    pub(super) quiesced_at_us: Option<u64>,
+    /// Why the cluster did not recover or the clients did not finish.
+    pub(super) recovery_error: Option<String>,
+    /// How the program exited, if there was one.
+    pub(super) program: Option<ProgramResult>,
+}
+
+impl ActiveRun {
+    /// Drives the run through its phases: the faults, the recovery, and the final reads.
+    pub(super) async fn drive(
+        &mut self,
+        mut schedule: FaultSchedule,
+    ) -> Result<RunOutcome, Failure> {
+        let mut outcome = RunOutcome::default();
+        self.run_faults(&mut schedule).await?;
+        let recorder = self.context.recorder.clone();
+        if let Some(program) = &mut self.program {
+            outcome.program = Some(program.wait_or_terminate(self.program_limit).await?);
+            // Clear any faults that the program injected and left active.
+            if self.injector.clear_program_faults().await? {
+                self.observations.record_fault_cleared(recorder.now_us());
+            }
+        }
+        // Stop the load, and wait until the clients are idle and the cluster has recovered.
+        self.context.phase.set(Phase::Quiesce);
+        outcome.load_until_us = recorder.now_us();
+        let client_progress = &self.client_progress;
+        // Builds a condition for `wait_until_ready` that holds once `is_done` is true for every client.
+        let all_clients = |is_done: fn(&ClientProgress) -> bool| {
+            move || {
+                if client_progress.iter().all(|progress| is_done(progress)) {
+                    None
+                } else {
+                    Some("a client's call has not completed".to_owned())
+                }
+            }
+        };
+        let quiesced = wait_until_ready(
+            QUIESCE_TIMEOUT,
+            all_clients(|progress| progress.is_idle.get()),
+        )
+        .await;
+        let recovered = match (self.injector.cleanup_errors(), quiesced) {
+            (Some(error), _) => Err(error),
+            (None, Ok(())) => {
+                wait_until_ready(self.recovery_timeout, || {
+                    self.observations.convergence_blocker()
+                })
+                .await
+            }
+            (None, timed_out) => timed_out,
+        };
+        if let Err(cause) = recovered {
+            outcome.recovery_error = Some(cause);
+            return Ok(outcome);
+        }
+        outcome.quiesced_at_us = Some(recorder.now_us());
+        // Make the final reads, which may include listing the keys and grants that clients left behind.
+        if self.cluster_access.is_inspected {
+            left_behind::inspect(
+                &self.cluster_access.world,
+                &self.cluster_access.cluster_map,
+                &recorder,
+                &self.cluster_access.seeded_keys,
+            )
+            .await;
+        }
+        self.context.phase.set(Phase::FinalReads);
+        let final_reads = wait_until_ready(
+            FINAL_READS_TIMEOUT,
+            all_clients(|progress| progress.is_finished.get()),
+        )
+        .await;
+        outcome.recovery_error = final_reads.err();
+        Ok(outcome)
+    }
+
+    /// Injects and clears the faults while the clients apply their load, and then clears those that remain.
+    async fn run_faults(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
+        let started_at = self.started_at;
+        if self.script.is_some() {
+            self.run_script(schedule).await?;
+        } else {
+            while let Some(at) = schedule.next_at()
+                && self.run_until(at).await
+            {
+                self.injector
+                    .run_next_transition(schedule, || started_at.elapsed())
+                    .await?;
+            }
+            self.run_until(self.duration).await;
+        }
+        self.injector.clear_all().await;
+        Ok(())
+    }
+
+    /// Executes the requests that the script sends to the runner, such as injecting a fault, and the planned faults.
+    /// Returns when the script has ended and all `[[fault]]` tables are done. If the script stopped early, the
+    /// remaining faults are skipped.
+    async fn run_script(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
+        let started_at = self.started_at;
+        let Some((script, requests)) = &mut self.script else {
+            return Ok(());
+        };
+        while !(script.is_over() && (script.has_failed() || !schedule.has_pending_listed_fault())) {
+            let due = schedule.next_at().map(|at| started_at + at);
+            tokio::select! {
+                Some((request, reply)) = requests.recv() => {
+                    let result = self.injector.execute_script_request(request, schedule, || started_at.elapsed()).await;
+                    let _ = reply.send(result.map_err(|failure| failure.to_string()));
+                }
+                () = sleep_until(due.unwrap_or(started_at)), if due.is_some() => self.injector.run_next_transition(schedule, || started_at.elapsed()).await?,
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Sleeps until the time `at` since the start of the run, and returns `true`. Returns `false` early if the program
+    /// has exited without making any call.
+    async fn run_until(&mut self, at: Duration) -> bool {
+        let at = self.started_at + at;
+        let Some(program) = &mut self.program else {
+            sleep_until(at).await;
+            return true;
+        };
+        tokio::select! {
+            () = sleep_until(at) => true,
+            () = program.wait_for_exit_without_calls() => false,
+        }
+    }
+}
+
+/// Polls `blocker` until it returns `None`. If that takes longer than `limit`, fails with the last reason that it
+/// returned.
+async fn wait_until_ready(
+    limit: Duration,
+    blocker: impl Fn() -> Option<String>,
+) -> Result<(), String> {
+    let deadline = Instant::now() + limit;
+    while let Some(reason) = blocker() {
+        if Instant::now() > deadline {
+            return Err(format!("{reason} (timed out after {} s)", limit.as_secs()));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+impl RunOutcome {
+    /// Returns the results of the checks that need the running cluster: `healed`, `digests`, `program`, and those that
+    /// clients performed themselves.
+    pub(super) fn check_results(
+        &self,
+        observations: &Observations,
+        experiment: &Experiment,
+        client_findings: Vec<Finding>,
+    ) -> Vec<CheckResult> {
+        let finding = |check: &'static str, message: &String| Finding::new(check, message);
+        let recovery_error = self
+            .recovery_error
+            .iter()
+            .map(|cause| finding("healed", cause));
+        let mismatches = observations.digest_mismatches();
+        let mismatches = mismatches.iter().map(|message| finding("digests", message));
+        let mut results = vec![
+            CheckResult::from_findings("healed", recovery_error.collect()),
+            CheckResult::from_findings("digests", mismatches.collect()),
+        ];
+        results.extend(
+            self.program
+                .iter()
+                .map(|program_result| program_result.check(experiment)),
+        );
+        // Most workloads report no findings, and leave all checking to the history checkers.
+        if !client_findings.is_empty() {
+            let checks =
+                BTreeSet::from_iter(client_findings.iter().map(|finding| finding.check.clone()));
+            let result_of = |check: Cow<'static, str>| {
+                CheckResult::from_findings(
+                    check.clone(),
+                    client_findings
+                        .iter()
+                        .filter(|finding| finding.check == check)
+                        .cloned()
+                        .collect(),
+                )
+            };
+            results.extend(checks.into_iter().map(result_of));
+        }
+        results
+    }
+}

@@ -1,0 +1,321 @@
+//! Sets up one run on real processes: its cluster, clients and observer. Afterward, assembles the run's record.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use keyrum_checkers::LEFT_BEHIND;
+use keyrum_control::Failure;
+use keyrum_node::output;
+use keyrum_runtime::World;
+use tokio::time::Instant;
+
+use super::active_run::{ActiveRun, ClusterAccess, RunOutcome};
+use super::fault_schedule::FaultSchedule;
+use super::inject::ScenarioInjector;
+use super::observer::{self, Observations};
+use super::packets::PacketFilter;
+use super::processes::{self, Cluster};
+use super::program::Program;
+use super::program_faults::ProgramFaults;
+use super::replay::replay_command;
+use super::{RunOptions, initial_state, process_mode, region_logs, topology_file};
+use crate::experiment::{Experiment, RegionMembers};
+use crate::scenario::{ExecutionMode, Scenario};
+use crate::script::ControlRequests;
+use crate::script::interpreter::ScriptRun;
+use crate::workload::api::RecordingClient;
+use crate::workload::recorder::Recorder;
+use crate::workload::{ClientHost, ClientProgress, ClientTask, Phase, WorkloadContext};
+
+/// How long the cluster may take to recover after the last fault. A scenario with slow links or elections gets more.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The default for how long the program may keep running after the last fault.
+const DEFAULT_PROGRAM_LIMIT: Duration = Duration::from_secs(60);
+
+/// Starts a cluster, runs the clients and faults on it, and stops it. Returns the record of the run, which the history
+/// checkers have not yet examined.
+pub(super) async fn run_experiment(
+    scenario: &Scenario,
+    dir: &Path,
+    power_loss: Option<&Path>,
+    args: &RunOptions,
+    packets: Option<Rc<PacketFilter>>,
+) -> Result<Experiment, Failure> {
+    let testbed = Testbed::start(scenario, dir, power_loss, args, packets.as_deref()).await?;
+    let context = testbed.workload_context();
+    let observer = testbed.observer(&context);
+    let (client_tasks, clients) = testbed.create_clients(context).await?;
+    // Plan the faults.
+    let duration = Duration::from_secs_f64(scenario.minutes() * 60.0);
+    let schedule = FaultSchedule::new(scenario.plan(args.seed, testbed.mode, duration));
+    let mut active_run = testbed.active_run(clients, duration, packets);
+    // The observer never returns, so only `drive` ends this. The second branch runs the clients and the observer
+    // meanwhile.
+    let outcome = tokio::select! {
+        biased;
+        outcome = active_run.drive(schedule) => outcome?,
+        _ = join(join_all(client_tasks), observer) => RunOutcome::default(),
+    };
+    let mut experiment = testbed.record(&mut active_run, outcome);
+    experiment.logs = region_logs::read(&testbed.cluster.data_dir).await;
+    testbed.cluster.stop().await?;
+    Ok(experiment)
+}
+
+/// A running cluster, with the state that a run's clients, faults and observer share.
+struct Testbed<'a> {
+    scenario: &'a Scenario,
+    args: &'a RunOptions,
+    mode: ExecutionMode,
+    started_at: Instant,
+    recorder: Recorder,
+    observations: Observations,
+    /// The faults that the program injects itself with `keyrum fault`. The observer detects them.
+    program_faults: ProgramFaults,
+    cluster: Cluster,
+    access: ClusterAccess,
+}
+
+/// The clients of a run: the built-in workloads, the script and the program.
+struct Clients {
+    context: WorkloadContext,
+    progress: Vec<Rc<ClientProgress>>,
+    script: Option<(Rc<ScriptRun>, ControlRequests)>,
+    program: Option<Program>,
+}
+
+impl<'a> Testbed<'a> {
+    /// Starts the cluster in `dir`, and then the recorder of the history.
+    async fn start(
+        scenario: &'a Scenario,
+        dir: &Path,
+        power_loss: Option<&Path>,
+        args: &'a RunOptions,
+        packets: Option<&PacketFilter>,
+    ) -> Result<Self, Failure> {
+        let world = World::real();
+        let topology = topology_file::generate(scenario, args.hosts, args.packets);
+        let hosts = packets.map(PacketFilter::hosts).unwrap_or_default();
+        let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
+        let deployment = scenario.topology.deployment();
+        crate::names::adopt(&deployment);
+        let seeded_keys = match deployment.seed_files[..] {
+            [] => BTreeSet::new(),
+            _ => initial_state::key_ids(&cluster.data_dir).await?,
+        };
+        let started_at = Instant::now();
+        let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let recorder = Recorder::new(now_us, &*world.entropy);
+        let cluster_map = cluster.cluster_map(&scenario.topology.regions());
+        cluster_map
+            .has_quotas
+            .set(deployment.request_quotas.is_some());
+        Ok(Self {
+            scenario,
+            args,
+            mode: process_mode(power_loss),
+            started_at,
+            recorder,
+            observations: Observations::default(),
+            program_faults: ProgramFaults::default(),
+            cluster,
+            access: ClusterAccess {
+                is_inspected: !args.command.is_empty()
+                    || scenario.expected().contains_key(LEFT_BEHIND),
+                world,
+                cluster_map,
+                seeded_keys,
+            },
+        })
+    }
+
+    fn has_program(&self) -> bool {
+        !self.args.command.is_empty()
+    }
+
+    /// Creates the context that all clients share.
+    fn workload_context(&self) -> WorkloadContext {
+        let host = ClientHost::new(self.access.world.clone(), self.access.cluster_map.clone());
+        let (observations, regions) = (self.observations.clone(), self.scenario.topology.regions());
+        WorkloadContext {
+            seed: self.args.seed,
+            hosts: vec![host],
+            recorder: self.recorder.clone(),
+            phase: Rc::new(Cell::new(Phase::Load)),
+            leader_of: Rc::new(move |region| observations.leader(&regions[region])),
+        }
+    }
+
+    /// Returns the task that polls the nodes. It never completes.
+    fn observer(&self, context: &WorkloadContext) -> impl Future<Output = ()> + use<> {
+        let (host, unused_client_number) = (context.hosts[0].clone(), 0);
+        let unrecorded_client =
+            RecordingClient::new(host, Recorder::disabled(), unused_client_number);
+        observer::observe(
+            self.observations.clone(),
+            self.has_program().then(|| self.program_faults.clone()),
+            self.cluster.data_dir.clone(),
+            self.recorder.clone(),
+            unrecorded_client,
+            self.scenario.topology.regions(),
+        )
+    }
+
+    /// Creates the clients, and returns them with the tasks that the caller must poll. A program replaces the built-in
+    /// workloads, and starts immediately.
+    async fn create_clients(
+        &self,
+        context: WorkloadContext,
+    ) -> Result<(Vec<ClientTask>, Clients), Failure> {
+        let workloads = self
+            .scenario
+            .built_in_workloads(self.mode)
+            .into_iter()
+            .filter(|_| !self.has_program());
+        let (mut tasks, progress): (Vec<ClientTask>, Vec<_>) = (1..)
+            .zip(workloads)
+            .flat_map(|(workload_number, workload)| {
+                workload.client_tasks(workload_number, &context)
+            })
+            .map(|(_, task, progress)| (task, progress))
+            .unzip();
+        let script = ScriptRun::new(self.scenario, &context);
+        if let Some((script, _)) = &script {
+            let identities = processes::identities(&self.cluster.data_dir).await?;
+            for warning in script.set_principals(&identities)? {
+                output::print_stderr(&format!("warning: {warning}"));
+            }
+        }
+        tasks.extend(
+            script
+                .as_ref()
+                .map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask),
+        );
+        let program = if self.has_program() {
+            let started = Program::start(
+                &self.args.command,
+                &self.access.world,
+                &self.cluster,
+                &self.recorder,
+                &self.scenario.topology,
+                self.args.seed,
+                &self.access.cluster_map.api_faults,
+            );
+            Some(started.await?)
+        } else {
+            None
+        };
+        Ok((
+            tasks,
+            Clients {
+                context,
+                progress,
+                script,
+                program,
+            },
+        ))
+    }
+
+    /// Returns the state of a run whose load lasts for `duration`.
+    fn active_run(
+        &self,
+        clients: Clients,
+        duration: Duration,
+        packets: Option<Rc<PacketFilter>>,
+    ) -> ActiveRun {
+        let program_limit = self.args.program_limit.or(self.scenario.program_limit);
+        ActiveRun {
+            started_at: self.started_at,
+            duration,
+            recovery_timeout: RECOVERY_TIMEOUT + self.scenario.settling_allowance(),
+            observations: self.observations.clone(),
+            context: clients.context,
+            client_progress: clients.progress,
+            script: clients.script,
+            injector: ScenarioInjector::new(
+                self.cluster.data_dir.clone(),
+                self.recorder.clone(),
+                (self.observations.clone(), self.program_faults.clone()),
+                self.access.cluster_map.api_faults.clone(),
+                packets,
+                self.args.seed,
+            ),
+            program: clients.program,
+            program_limit: program_limit.unwrap_or(DEFAULT_PROGRAM_LIMIT),
+            cluster_access: self.access.clone(),
+        }
+    }
+
+    /// Assembles the record of a finished run. Its `gaps` list what the run was meant to test but did not.
+    fn record(&self, active_run: &mut ActiveRun, mut outcome: RunOutcome) -> Experiment {
+        let (scenario, recorder, observations) =
+            (self.scenario, &self.recorder, &self.observations);
+        let (faults_until_us, healed_at_us) = observations.recovery_times();
+        let client_progress = active_run.client_progress.iter();
+        let client_findings = client_progress
+            .flat_map(|progress| progress.findings.take())
+            .collect();
+        let mut experiment = Experiment {
+            title: scenario.title.clone(),
+            about: scenario.about.clone(),
+            replay: replay_command(self.args),
+            simulated: false,
+            gaps: Vec::from_iter(
+                (scenario.random.is_some() && !active_run.injector.has_random_effect())
+                    .then(|| "no random fault took effect".to_owned()),
+            ),
+            faults: active_run.injector.take_windows(),
+            seeded_keys: self.access.seeded_keys.clone(),
+            load_until_us: outcome.load_until_us,
+            final_reads_from_us: outcome.quiesced_at_us.filter(|_| !self.has_program()),
+            unmeasured: recorder.unmeasured(),
+            faults_until_us,
+            healed_at_us: outcome
+                .quiesced_at_us
+                .map(|quiesced_at_us| healed_at_us.unwrap_or(quiesced_at_us)),
+            clock_reached_ms: outcome
+                .quiesced_at_us
+                .map(|_| observations.clock_bound_ms()),
+            ended_us: recorder.now_us(),
+            ..Experiment::default()
+        };
+        experiment.gaps.extend(recorder.overflow());
+        (experiment.clients, experiment.calls) = recorder.take();
+        (experiment.leaders, experiment.members) = observations.take();
+        let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
+        let region = |name: &String| RegionMembers {
+            name: name.clone(),
+            nodes: nodes.clone(),
+        };
+        experiment.regions = scenario.topology.regions().iter().map(region).collect();
+        // If the scenario's timing cannot keep a leader, a failed recovery is no bug. Record it as a gap in the test,
+        // which makes the run inconclusive.
+        if let Some(instability) = scenario.topology.unstable_leader_reason() {
+            let recovery_error = outcome.recovery_error.take();
+            experiment
+                .gaps
+                .extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
+        }
+        // The `program` check requires that the program's calls overlapped with one of the scenario's faults. The
+        // faults that the program injected itself must not count, so they are added after the check.
+        experiment.check_results =
+            outcome.check_results(observations, &experiment, client_findings);
+        if let Some((script, _)) = &active_run.script {
+            script.record(&mut experiment);
+        }
+        experiment
+            .faults
+            .extend(self.program_faults.take_windows(experiment.ended_us));
+        experiment.faults.sort_by_key(|fault| fault.from_us);
+        experiment.printed = outcome
+            .program
+            .map(|program_result| program_result.output)
+            .unwrap_or_default();
+        experiment
+    }
+}
