@@ -46,7 +46,7 @@ pub struct Script {
     statements: Vec<Statement>,
     inspections: BTreeSet<String>,
     uses_key_stores: bool,
-    fault_kinds: BTreeSet<FaultKind>,
+    faults: Vec<FaultPlan>,
     observed_regions: BTreeSet<String>,
 }
 
@@ -56,9 +56,14 @@ impl Script {
         &self.inspections
     }
 
+    /// Returns the faults that the script injects, with placeholders for their nodes and keys.
+    pub fn faults(&self) -> &[FaultPlan] {
+        &self.faults
+    }
+
     /// Returns the kinds of the faults that the script injects.
     pub fn fault_kinds(&self) -> impl Iterator<Item = FaultKind> {
-        self.fault_kinds.iter().copied()
+        self.faults.iter().map(|fault| fault.kind)
     }
 
     /// Returns whether the script tests a Region's nodes without calling them, as `expect us-east-1/leader != $old`

@@ -163,9 +163,14 @@ impl SharedNetwork {
         checksum.add(&ms.to_le_bytes());
         checksum.add(from.as_bytes());
         checksum.add(to.as_bytes());
-        if !lock(&self.unseeded_hosts)
-            .iter()
-            .any(|host| host == from || host == to)
+        let is_encrypted = self.uses_tls.load(Ordering::Relaxed)
+            && cluster::region_of(from)
+                .and(cluster::region_of(to))
+                .is_some();
+        if !is_encrypted
+            && !lock(&self.unseeded_hosts)
+                .iter()
+                .any(|host| host == from || host == to)
         {
             checksum.add(bytes);
             counts.bytes += bytes.len() as u64;

@@ -151,6 +151,8 @@ impl Visit for FieldFormatter<'_> {
         // Writing to a string cannot fail.
         let _ = match field.name() {
             "message" => write!(self.0, " {value:?}"),
+            // No seed controls a TLS certificate or its temporary directory.
+            "certificate" | "fingerprint" => Ok(()),
             name => write!(self.0, " {name}={value:?}"),
         };
     }

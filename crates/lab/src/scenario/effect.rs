@@ -143,6 +143,15 @@ pub enum ClockChange {
 }
 
 impl Link {
+    /// Returns whether all of these links lead to other Regions.
+    pub fn is_between_regions(&self) -> bool {
+        match &self.scope {
+            FaultScope::OtherRegions => true,
+            FaultScope::These(ends) => ends.iter().all(|end| end.region != self.node.region),
+            FaultScope::Nodes | FaultScope::Clients => false,
+        }
+    }
+
     /// Returns the fault with which a real node makes this change, or `None` if TCP prevents it.
     pub fn node_fault(&self) -> Option<Fault> {
         let (with, direction) = (self.scope.clone(), self.direction);

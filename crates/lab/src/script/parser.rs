@@ -19,7 +19,7 @@ use super::lexer::{self, Line};
 use super::values::{Scope, VariableType, next_variable, unknown_name_error};
 use super::{Action, CLIENTS_MAX, Operand, RepeatLimit, Script, Statement};
 use crate::measure::METRICS;
-use crate::scenario::{Event, ExecutionMode, FaultKind, Scenario};
+use crate::scenario::{Event, ExecutionMode, FaultPlan, Scenario};
 
 /// The words that can begin a statement other than a KMS call.
 const KEYWORDS: [&str; 14] = [
@@ -64,7 +64,7 @@ struct Parser<'s> {
     blocks: Vec<Block>,
     /// The highest node ID that each Region can have by the current line, including the nodes that faults add.
     highest_node_ids: Vec<NodeId>,
-    fault_kinds: BTreeSet<FaultKind>,
+    faults: Vec<FaultPlan>,
     /// The names in `inspect NAME` lines, each of which refers to a function that a Rust test supplies.
     inspections: BTreeSet<String>,
     /// The Regions whose nodes the script tests without calling them.
@@ -107,7 +107,7 @@ impl Script {
             unjoined_calls: BTreeSet::new(),
             wrapping_algorithms: BTreeMap::new(),
             blocks: Vec::new(),
-            fault_kinds: BTreeSet::new(),
+            faults: Vec::new(),
             inspections: BTreeSet::new(),
             observed_regions: BTreeSet::new(),
             uses_key_stores: false,
@@ -124,7 +124,7 @@ impl Script {
             inspections: parser.inspections,
             observed_regions: parser.observed_regions,
             uses_key_stores: parser.uses_key_stores,
-            fault_kinds: parser.fault_kinds,
+            faults: parser.faults,
         })
     }
 }

@@ -1,13 +1,12 @@
 //! TLS certificates that expire while nodes run.
 //!
 //! Only a run with such a fault uses TLS between its nodes, because the seed cannot control the random numbers of TLS.
+//! The trace omits what depends on them. A signature's length varies too, which can change a run with a bandwidth limit.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::FaultPlan;
 use keyrum_peers::Links;
 use keyrum_peers::certs::{self, CertRotation, Validity};
 use keyrum_types::Clock;
@@ -18,36 +17,25 @@ use crate::cluster;
 use crate::cluster::{CLUSTER, NodeLocation, Roster};
 
 /// A temporary directory with the certificates and keys of all nodes and of their certificate authority.
-pub(crate) struct Certificates(TempDir);
+pub(crate) struct Certificates {
+    dir: TempDir,
+    /// The planned expiries: a Region's index, and the time in milliseconds.
+    expiries: BTreeSet<(usize, u64)>,
+}
 
 impl Certificates {
-    /// Creates certificates for all nodes. `expiries` are the plan's certificate expiry faults: in a Region that has
-    /// one, the certificates expire at the fault's time. Returns `None` if `expiries` is empty.
-    pub(crate) fn for_faults<'p>(
-        expiries: impl Iterator<Item = &'p FaultPlan>,
-        roster: &Roster,
-    ) -> Option<Rc<Self>> {
-        let expiries: BTreeMap<_, _> = expiries
-            .map(|fault| (fault.region(), millis(fault.at)))
-            .collect();
+    /// Creates certificates for all nodes, or returns `None` if there are no `expiries`.
+    pub(crate) fn expiring(expiries: BTreeSet<(usize, u64)>, roster: &Roster) -> Option<Rc<Self>> {
         if expiries.is_empty() {
             return None;
         }
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
-        let certificates = Self(dir);
+        let certificates = Self { dir, expiries };
         for location in roster.all() {
             certificates
                 .ensure(location)
                 .expect("certificates can be written to the temporary directory");
-            if let Some(at_ms) = expiries.get(&cluster::region(location.region)) {
-                certificates.issue(
-                    location,
-                    Some(Validity {
-                        from: 0,
-                        until: (EPOCH_MS + at_ms) / 1000,
-                    }),
-                );
-            }
+            certificates.issue(location, 0);
         }
         Some(Rc::new(certificates))
     }
@@ -55,13 +43,20 @@ impl Certificates {
     /// Creates a node's certificate unless it exists.
     fn ensure(&self, location: NodeLocation) -> Result<(), certs::CertsError> {
         let name = (cluster::region(location.region), location.node);
-        certs::ensure(self.0.path(), CLUSTER, &[name])
+        certs::ensure(self.dir.path(), CLUSTER, &[name])
     }
 
-    /// Replaces a node's certificate with a new one.
-    fn issue(&self, location: NodeLocation, validity: Option<Validity>) {
+    /// Replaces a node's certificate with one that lasts until its Region's first expiry at or after `from_ms`, if any.
+    fn issue(&self, location: NodeLocation, from_ms: u64) {
+        let mut later = self
+            .expiries
+            .range((location.region, from_ms)..=(location.region, u64::MAX));
+        let validity = later.next().map(|(_, at_ms)| Validity {
+            from: 0,
+            until: (EPOCH_MS + at_ms) / 1000,
+        });
         let region = cluster::region(location.region);
-        CertRotation::begin(self.0.path(), CLUSTER)
+        CertRotation::begin(self.dir.path(), CLUSTER)
             .and_then(|rotation| rotation.renew(&region, location.node, validity))
             .expect("certificates can be written to the temporary directory");
     }
@@ -74,14 +69,15 @@ impl Certificates {
     ) -> Result<Links, String> {
         self.ensure(location).map_err(|error| error.to_string())?;
         let region = cluster::region(location.region);
-        Links::mutual_tls(self.0.path(), CLUSTER, &region, location.node, clock)
+        Links::mutual_tls(self.dir.path(), CLUSTER, &region, location.node, clock)
             .map_err(|error| error.to_string())
     }
 
-    /// Gives nodes certificates that do not expire, as `keyrum cluster certs rotate` does. Returns the number of nodes.
-    pub(crate) fn renew(&self, nodes: &[NodeLocation]) -> u64 {
+    /// Replaces the certificates that expired at `expired_ms`, as `keyrum cluster certs rotate` does.
+    /// Returns the number of nodes.
+    pub(crate) fn renew(&self, nodes: &[NodeLocation], expired_ms: u64) -> u64 {
         for location in nodes {
-            self.issue(*location, None);
+            self.issue(*location, expired_ms + 1);
         }
         nodes.len() as u64
     }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_consensus::{Ballot, NodeStatus};
 use keyrum_lab::experiment::CheckVerdict;
 use keyrum_lab::formatting::{list, millis};
-use keyrum_lab::scenario::effect::{ClockChange, Effect};
-use keyrum_lab::scenario::{FaultKind, Scenario};
+use keyrum_lab::scenario::Scenario;
+use keyrum_lab::scenario::effect::{ClockChange, Effect, LinkChange};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::delivery::{DeliveryCheck, LinkState};
 use keyrum_lab::state_checks::elections::{ElectionCheck, Observation};
@@ -114,10 +114,9 @@ impl Run {
     fn healthy_around(&self, leader: NodeLocation, statuses: &Statuses) -> BTreeSet<NodeId> {
         let breaks_connections = self.active_faults().any(|(_, injected)| {
             injected.region == leader.region
-                && matches!(
-                    injected.fault.kind,
-                    FaultKind::HalfOpen | FaultKind::CertificatesEnd
-                )
+                && injected.effects.iter().any(|effect| {
+                    matches!(effect, Effect::HalfOpen(_) | Effect::ExpireCertificates(_))
+                })
         });
         if breaks_connections
             || self.is_changing_membership(leader.region)
@@ -174,10 +173,9 @@ impl Run {
             });
         LinkState {
             latency_ms: latencies.max().unwrap_or(0),
-            is_disrupted: self
-                .active_faults()
-                .any(|(_, injected)| injected.fault.kind != FaultKind::Distant)
-                || self.check_membership_settled().is_err()
+            is_disrupted: self.active_faults().any(|(_, injected)| {
+                !matches!(injected.between_regions, Some(LinkChange::Delay { .. }))
+            }) || self.check_membership_settled().is_err()
                 || self.instability().is_some(),
             allowance_ms: self.settling_allowance_ms,
         }

@@ -15,18 +15,20 @@
 
 mod links;
 mod service;
+mod slow_disk;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 
 use keyrum_consensus::Role;
 use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::{ClockChange, DiskChange, Effect, StopMode, cut_links};
-use keyrum_lab::scenario::{Direction, FaultKind, FaultPlan};
+use keyrum_lab::scenario::effect::{
+    ClockChange, DiskChange, Effect, LinkChange, StopMode, cut_links,
+};
+use keyrum_lab::scenario::{Direction, FaultPlan};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
 use keyrum_store::{CrashMode, SimDisk, Store, StoreConfig, StoreError};
@@ -63,12 +65,21 @@ pub(crate) struct InjectedFault {
     pub(crate) since_ms: u64,
     pub(crate) is_active: bool,
     pub(crate) effects: Vec<Effect>,
+    /// The change, if all that the fault does is to change the links between its whole Region and other Regions.
+    pub(crate) between_regions: Option<LinkChange>,
     /// What happens if the fault brings a node down.
     crash: Crash,
     /// The ID of the corresponding API fault, if this fault injects API errors.
     api_fault_id: Option<u64>,
     /// The copy that an `old-disk` fault restores.
     disk_copy: Option<SimDisk>,
+}
+
+impl InjectedFault {
+    /// Returns whether the fault is a partition between Regions.
+    pub(crate) fn separates_regions(&self) -> bool {
+        matches!(self.between_regions, Some(LinkChange::Cut))
+    }
 }
 
 /// Returns a Region's leader. If two nodes claim to lead, the one with the greater (term, node ID) wins.
@@ -188,7 +199,7 @@ impl Run {
         self.injected.insert(fault_number, injected);
         self.apply_effects(fault_number)?;
         // The statistics count the operations that a partition between Regions delays.
-        if fault.kind == FaultKind::Sever {
+        if self.injected[&fault_number].separates_regions() {
             let other_region = fault.to.as_deref().and_then(cluster::region_index);
             self.record_interrupted_operations(fault_number, region, other_region);
         }
@@ -216,8 +227,10 @@ impl Run {
         if let Some((spec, known)) = fault.spec_mut().zip(self.seeded.identities.as_ref()) {
             spec.resolve_names(known)?;
         }
+        let effects = fault.effects(&nodes, self.seed)?;
         Ok(InjectedFault {
-            effects: fault.effects(&nodes, self.seed)?,
+            between_regions: links::change_between_regions(&effects, &self.roster.nodes_in(region)),
+            effects,
             region,
             crash: Crash::Process,
             fault,
@@ -355,11 +368,7 @@ impl Run {
             }
             DiskChange::Full(0) => self.fail_disk(node, number, crash, |disk| disk.set_full(true)),
             DiskChange::Full(1..) | DiskChange::ReadFails(_) => return Err(ONLY_REAL.to_owned()),
-            DiskChange::Slow(ms) => self
-                .machine(node)
-                .disk_latency
-                .ms
-                .store(ms, Ordering::Relaxed),
+            DiskChange::Slow(ms) => self.slow_down_disk(node, number, ms),
         }
         Ok(())
     }
@@ -448,7 +457,7 @@ impl Run {
                 let nodes = self.roster.nodes_in(index_of(region));
                 self.certificates
                     .as_ref()
-                    .map_or(0, |all| all.renew(&nodes))
+                    .map_or(0, |all| all.renew(&nodes, self.injected[&number].since_ms))
             }
             Effect::RestoreDisk(node) => {
                 if let Some((node, copy)) =
@@ -458,11 +467,9 @@ impl Run {
                 }
                 0
             }
-            Effect::Disk(node, DiskChange::Slow(_)) => member(node).map_or(0, |node| {
-                let latency = self.machine(node).disk_latency;
-                latency.ms.store(0, Ordering::Relaxed);
-                latency.waits.swap(0, Ordering::Relaxed)
-            }),
+            Effect::Disk(node, DiskChange::Slow(_)) => {
+                member(node).map_or(0, |node| self.end_slow_disk(node, number))
+            }
             Effect::Clock(node, ClockChange::Offset(_) | ClockChange::Jump(_)) => {
                 self.correct_clock(location_of(node))
             }

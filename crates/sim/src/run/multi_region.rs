@@ -16,7 +16,7 @@
 
 use std::sync::Arc;
 
-use keyrum_lab::scenario::{Event, FaultKind, Origin};
+use keyrum_lab::scenario::{Event, Origin};
 use keyrum_lab::state_checks::ballots::BallotCheck;
 use keyrum_lab::state_checks::digests::DigestCheck;
 use keyrum_lab::state_checks::families::Members;
@@ -298,7 +298,10 @@ impl Run {
             Some(Event::FamilyRotates) => rotations.is_empty(),
             _ => false,
         };
-        if delayed_nothing && planned.kind == FaultKind::Sever && planned.origin != Origin::Script {
+        if delayed_nothing
+            && self.injected[&fault].separates_regions()
+            && planned.origin != Origin::Script
+        {
             self.armed.push(fault);
         }
     }

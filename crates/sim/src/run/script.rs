@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use keyrum_control::clock::{ClockMove, advance_in_steps};
 use keyrum_control::propagation::settle_nodes;
-use keyrum_lab::scenario::effect::node_faults;
-use keyrum_lab::scenario::{Event, FaultKind, FaultPlan, Origin};
+use keyrum_lab::scenario::effect::{Effect, node_faults};
+use keyrum_lab::scenario::{Event, FaultPlan, Origin};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::script::{ControlReply, ControlRequest, ControlRequests};
 use keyrum_peers::faults::Fault;
 use keyrum_types::Region;
 use serde_json::Value;
 
+use super::inject::InjectedFault;
 use super::{Run, panic_message};
 use crate::cluster;
 use crate::harness::{Inspection, NodeView, Nodes};
@@ -40,8 +41,10 @@ pub(crate) struct ActiveScript {
 }
 
 /// Returns whether a fault is acknowledged only once it has taken effect, as a membership change is.
-fn waits_for_effect(fault: &FaultPlan) -> bool {
-    fault.when.is_none() && !fault.kind.has_duration() && fault.kind != FaultKind::HalfOpen
+fn waits_for_effect(injected: &InjectedFault) -> bool {
+    // A half-open connection has an effect only once it is used, which may take the script's next line.
+    let needs_traffic = |effect: &Effect| matches!(effect, Effect::HalfOpen(_));
+    !injected.fault.kind.has_duration() && !injected.effects.iter().any(needs_traffic)
 }
 
 impl Run {
@@ -90,16 +93,13 @@ impl Run {
         }
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
-                ControlRequest::Inject(fault) => {
-                    let waits_for_effect = waits_for_effect(&fault);
-                    match self.inject_script_fault(*fault) {
-                        Ok(number) if waits_for_effect => {
-                            script.completing.push((number, reply));
-                            continue;
-                        }
-                        result => result.map(Value::from),
+                ControlRequest::Inject(fault) => match self.inject_script_fault(*fault) {
+                    Ok(number) if self.injected.get(&number).is_some_and(waits_for_effect) => {
+                        script.completing.push((number, reply));
+                        continue;
                     }
-                }
+                    result => result.map(Value::from),
+                },
                 ControlRequest::Heal(only) => {
                     if self.heal_script_faults(only) {
                         script.healing.push((self.finish_rotations(), reply));

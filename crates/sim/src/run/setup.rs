@@ -24,8 +24,9 @@ use keyrum_endpoint::ProxyTarget;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::mechanisms;
 use keyrum_lab::runner::left_behind;
+use keyrum_lab::scenario::effect::{ClockChange, Effect};
 use keyrum_lab::scenario::{
-    ExecutionMode, FaultKind, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
+    ExecutionMode, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
 };
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::seeded_rng::SeededRng;
@@ -317,6 +318,13 @@ impl RunSetup<'_> {
         (plan, faults_until_ms)
     }
 
+    /// Returns the effects for which the machines must be prepared. Roles such as `leader` are not resolved yet, so the
+    /// effects' node IDs mean nothing, and changes to links may be missing.
+    fn planned_effects(&self, fault: &FaultPlan, roster: &Roster) -> Vec<Effect> {
+        let nodes = Vec::from_iter(roster.all().into_iter().map(cluster::node_name));
+        fault.effects(&nodes, self.seed).unwrap_or_default()
+    }
+
     /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
     /// Otherwise enables the recording of messages if it was requested, because encrypted messages cannot be recorded.
     fn configure_tls(
@@ -325,12 +333,15 @@ impl RunSetup<'_> {
         plan: &[FaultPlan],
     ) -> Option<Rc<Certificates>> {
         let network = &cluster.network;
-        let certificates = Certificates::for_faults(
-            self.selected_faults(plan)
-                .map(|(_, fault)| fault)
-                .filter(|fault| fault.kind == FaultKind::CertificatesEnd),
-            &cluster.roster,
-        );
+        let mut expiries = BTreeSet::new();
+        for (_, fault) in self.selected_faults(plan) {
+            for effect in self.planned_effects(fault, &cluster.roster) {
+                if let Effect::ExpireCertificates(region) = effect {
+                    expiries.insert((cluster::index_of(&region), millis(fault.at)));
+                }
+            }
+        }
+        let certificates = Certificates::expiring(expiries, &cluster.roster);
         network
             .uses_tls
             .store(certificates.is_some(), Ordering::Relaxed);
@@ -358,11 +369,12 @@ impl RunSetup<'_> {
             ),
         );
         // Each machine needs its own monotonic clock only if a fault changes the rate of one.
-        let mut kinds = plan
+        let has_clock_rates = plan
             .iter()
-            .map(|fault| fault.kind)
-            .chain(script.iter().flat_map(|script| script.fault_kinds()));
-        let mut hosts = Hosts::new(seed, kinds.any(|kind| kind == FaultKind::ClockRate));
+            .chain(script.iter().flat_map(|script| script.faults()))
+            .flat_map(|fault| self.planned_effects(fault, &cluster.roster))
+            .any(|effect| matches!(effect, Effect::Clock(_, ClockChange::Rate(_))));
+        let mut hosts = Hosts::new(seed, has_clock_rates);
         let mut machines = Vec::new();
         for location in cluster.roster.all() {
             let disk = SimDisk::new();

@@ -192,3 +192,16 @@ fn imports_and_identities_are_reproducible() {
     };
     assert!(run().0 == run().0, "the traces differ");
 }
+
+/// Catches certificates that never expire if a Region has two such faults, and a trace that depends on TLS's randomness.
+#[test]
+fn certificates_expire_repeatedly_and_reproducibly() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "title = 't'\nminutes = 0.2\ntopology.regions = 1\nworkload = [{ kind = 'counters', clients = 1 }]\n\
+                fault = [{ kind = 'certificates-end', at = '2s', for = '3s' }, { kind = 'crash', at = '3s', for = '1s' },\n\
+                { kind = 'certificates-end', at = '8s', for = '3s' }, { kind = 'crash', at = '9s', for = '1s' }]";
+    std::fs::write(&file, text).unwrap();
+    let [trace, repeated] = [(); 2].map(|()| Run::from_scenario(1, file.path()).pass().1);
+    assert_eq!(trace.find("peers will reject this node's").len(), 2);
+    assert!(trace.0 == repeated.0, "the traces differ");
+}

@@ -73,7 +73,7 @@ impl Parser<'_> {
         if let (None, Some(lasts)) = (&fault.spec, fault.lasts) {
             parse_script_duration(&compact_duration(lasts))?;
         }
-        self.fault_kinds.insert(fault.kind);
+        self.faults.push(fault.clone());
         if fault.kind.adds_node() {
             self.allow_added_nodes(fault.region.as_deref())?;
         }

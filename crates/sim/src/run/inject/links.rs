@@ -1,6 +1,6 @@
 //! Applies a fault's effects to the links of the simulated network.
 
-use keyrum_lab::scenario::effect::{Link, LinkChange};
+use keyrum_lab::scenario::effect::{Effect, Link, LinkChange};
 use keyrum_lab::scenario::{Direction, Origin};
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::FaultScope;
@@ -61,6 +61,27 @@ impl Run {
         });
         nodes.chain(clients.map(client_host)).collect()
     }
+}
+
+/// Returns the change that `effects` make, if they affect only links to other Regions, and those of all of `members`.
+pub(super) fn change_between_regions(
+    effects: &[Effect],
+    members: &[NodeLocation],
+) -> Option<LinkChange> {
+    let links = effects.iter().map(|effect| match effect {
+        Effect::Link(link) if link.is_between_regions() => Some(link),
+        _ => None,
+    });
+    let links: Vec<&Link> = links.collect::<Option<_>>()?;
+    let is_affected = |member: &NodeLocation| {
+        links
+            .iter()
+            .any(|link| cluster::location_of(&link.node) == *member)
+    };
+    members
+        .iter()
+        .all(is_affected)
+        .then_some(links.first()?.change)
 }
 
 /// Returns how the simulated network makes a change.
