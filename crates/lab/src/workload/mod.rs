@@ -233,6 +233,8 @@ pub struct ClientProgress {
     pub is_idle: Cell<bool>,
     /// Whether the client has finished its final reads.
     pub is_finished: Cell<bool>,
+    /// The number of the client's acknowledged changes to IAM policies, which the history does not record.
+    pub identity_writes: Cell<u64>,
     /// The violations that the client detected itself, such as an unexpected error.
     pub findings: RefCell<Vec<Finding>>,
 }

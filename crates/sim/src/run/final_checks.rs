@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use keyrum_consensus::HistoryEntry;
 
 use keyrum_lab::experiment::{Call, Experiment, is_write};
+use keyrum_lab::formatting::count;
 use keyrum_lab::history_checks::untested_settings;
 use keyrum_lab::scenario::Origin;
 use keyrum_lab::state_checks::exercised::RunMetrics;
@@ -247,6 +248,7 @@ impl Run {
     pub(crate) fn complete_verdict(mut self, verdict: &mut Verdict, experiment: &mut Experiment) {
         self.metrics.count_calls(&experiment.calls);
         for worker in &self.clients {
+            self.metrics.acknowledged += worker.identity_writes.get();
             self.findings.append(&mut worker.findings.borrow_mut());
         }
         let counts = self.network.counts();
@@ -291,6 +293,7 @@ impl Run {
                     .map(|gap| gap.message),
             );
         }
+        experiment.gaps.extend(unplanned_faults(verdict));
         let unexercised = experiment.without.iter().filter(|(_, skips)| **skips == 0);
         experiment.gaps.extend(unexercised.map(|(mechanism, _)| {
             format!("the mechanism {mechanism} was switched off, but never had an occasion to act")
@@ -302,6 +305,16 @@ impl Run {
             .healed_at_us
             .map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
     }
+}
+
+/// Returns a gap if `--faults` selects faults that the plan does not have.
+fn unplanned_faults(verdict: &Verdict) -> Option<String> {
+    let planned = verdict.plan.len();
+    let number = verdict.faults.as_ref()?.range(planned..).next()?;
+    Some(format!(
+        "--faults selects fault {number}, but the plan has {}, numbered from 0; check the seed and the other flags",
+        count(planned, "fault", "faults")
+    ))
 }
 
 /// Reads the event history of a running node.

@@ -103,3 +103,33 @@ fn a_fault_without_an_effect_reports_the_reason() {
         "{verdict}"
     );
 }
+
+/// Catches a run that passes without any fault because `--faults` names one that is not in the plan.
+#[test]
+fn a_selected_fault_must_exist() {
+    let mut options = scripted(SEED, "us-east-1 CreateKey", "nodes = 1");
+    options.faults = Some([0].into());
+    let verdict = record(options).0;
+    assert_eq!(verdict.status, Status::Inconclusive);
+    assert!(verdict.to_string().contains("--faults selects fault 0"));
+}
+
+/// Catches a run that is inconclusive because its only writes go to IAM.
+#[test]
+fn changes_to_identities_count_as_load() {
+    scenario("topology = { regions = 1, nodes = 1 }\nworkload = [{ kind = 'identities' }]").pass();
+}
+
+/// Catches a slow disk that becomes fast when another, shorter fault on it ends.
+#[test]
+fn a_slow_disk_outlasts_an_overlapping_fault() {
+    let script = "fault slow-disk us-east-1/1 latency=500ms\nfault slow-disk us-east-1/1 latency=10ms for=1s\n\
+                  us-east-1 CreateKey\nwait 2s\nus-east-1 CreateKey";
+    let experiment = scripted(SEED, script, "nodes = 1").pass();
+    let writes = experiment
+        .calls
+        .iter()
+        .filter(|call| call.operation == "CreateKey");
+    let are_slow = writes.map(|call| call.end_us >= Some(call.start_us + 500_000));
+    assert_eq!(Vec::from_iter(are_slow), [false, true]);
+}

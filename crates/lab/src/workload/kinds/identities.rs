@@ -23,6 +23,8 @@ const CHECK: &str = "role-policies";
 const HOME_REGION: usize = 0;
 /// How long a client's final reads wait for its last changes to reach the other Regions.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);
+/// How long a final read is repeated while it is neither allowed nor denied.
+const DECISION_WAIT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Role {
@@ -50,7 +52,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                 let (role, region) = (&roles[index], client.home);
                 let must_be_current =
                     region == HOME_REGION && client.reads == ReadMode::Linearizable;
-                let finding = call_as(&mut client, role, region).await;
+                let finding = call_as(&mut client, role, region).await.unwrap_or_default();
                 worker
                     .progress
                     .findings
@@ -58,7 +60,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                     .extend(finding.filter(|_| must_be_current));
             } else {
                 let role = roles.swap_remove(index);
-                roles.extend(reverse_policy(&mut client, role).await);
+                roles.extend(reverse_policy(worker, &mut client, role).await);
             }
         }
         worker.pause(&mut client).await;
@@ -67,7 +69,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
     let deadline = Instant::now() + DELIVERY_WAIT;
     for region in 0..client.region_count() {
         for role in &roles {
-            while let Some(finding) = call_as(&mut client, role, region).await {
+            while let Some(finding) = final_call_as(&mut client, role, region).await {
                 if region == HOME_REGION || Instant::now() >= deadline {
                     return worker.progress.findings.borrow_mut().push(finding);
                 }
@@ -89,7 +91,7 @@ async fn create_role(client: &mut WorkloadClient, name: &str) -> bool {
 }
 
 /// Revokes a role's permission, or gives it back. Returns the role, unless its policy is now unknown.
-async fn reverse_policy(client: &mut WorkloadClient, role: Role) -> Option<Role> {
+async fn reverse_policy(worker: &Worker, client: &mut WorkloadClient, role: Role) -> Option<Role> {
     let is_allowed = !role.is_allowed;
     let effect = if is_allowed { "Allow" } else { "Deny" };
     let statement = json!({ "Effect": effect, "Action": "kms:ListAliases", "Resource": "*" });
@@ -100,22 +102,49 @@ async fn reverse_policy(client: &mut WorkloadClient, role: Role) -> Option<Role>
         ("PolicyDocument", &policy),
     ];
     match client.api.call_iam("PutRolePolicy", &parameters).await {
-        Outcome::Done(_) => Some(Role { is_allowed, ..role }),
+        Outcome::Done(_) => {
+            let writes = &worker.progress.identity_writes;
+            writes.set(writes.get() + 1);
+            Some(Role { is_allowed, ..role })
+        }
         Outcome::Refused { .. } | Outcome::NotDone(_) => Some(role),
         Outcome::Unknown(_) => None,
     }
 }
 
-/// Calls KMS as a role. Returns a finding if the decision is not that of the role's last acknowledged policy.
-async fn call_as(client: &mut WorkloadClient, role: &Role, region: usize) -> Option<Finding> {
+/// Like [`call_as`], but a Region that never decides the call, as when it lacks the role, is a finding too.
+async fn final_call_as(client: &mut WorkloadClient, role: &Role, region: usize) -> Option<Finding> {
+    let deadline = Instant::now() + DECISION_WAIT;
+    loop {
+        match call_as(client, role, region).await {
+            Ok(finding) => return finding,
+            Err(_) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            Err(cause) => {
+                let (region, name) = (client.region_name(region), &role.name);
+                let message = format!(
+                    "{region} has recovered, but neither allows nor denies the role {name}: {cause}"
+                );
+                return Some(Finding::new(CHECK, message));
+            }
+        }
+    }
+}
+
+/// Calls KMS as a role. Returns a finding if the decision is not that of the role's last acknowledged policy, and fails
+/// with the cause if there is no decision.
+async fn call_as(
+    client: &mut WorkloadClient,
+    role: &Role,
+    region: usize,
+) -> Result<Option<Finding>, String> {
     client.api.caller.role = Some(role.name.clone());
     let outcome = client
         .call_in(region, Operation::ListAliases, json!({ "Limit": 1 }))
         .await;
-    let (observed, required) = match outcome.error() {
-        Some("AccessDeniedException") if role.is_allowed => ("denied", "allows"),
-        None if outcome.response().is_some() && !role.is_allowed => ("allowed", "does not allow"),
-        _ => return None,
+    let (observed, required) = match (is_allowed(outcome)?, role.is_allowed) {
+        (false, true) => ("denied", "allows"),
+        (true, false) => ("allowed", "does not allow"),
+        (true, true) | (false, false) => return Ok(None),
     };
     let message = format!(
         "{} {observed} call #{} of the role {}, whose last acknowledged policy {required} ListAliases",
@@ -123,5 +152,16 @@ async fn call_as(client: &mut WorkloadClient, role: &Role, region: usize) -> Opt
         client.api.last_call,
         role.name
     );
-    Some(Finding::new(CHECK, message))
+    Ok(Some(Finding::new(CHECK, message)))
+}
+
+/// Returns whether a call was allowed, or the reason why its outcome does not tell.
+fn is_allowed(outcome: Outcome) -> Result<bool, String> {
+    match outcome {
+        Outcome::Done(_) => Ok(true),
+        _ if outcome.error() == Some("AccessDeniedException") => Ok(false),
+        Outcome::Refused { message: cause, .. }
+        | Outcome::NotDone(cause)
+        | Outcome::Unknown(cause) => Err(cause),
+    }
 }
