@@ -1,8 +1,10 @@
 //! Compares what clients see in a simulation and on real processes, for each kind of fault that both support.
+//!
+//! A rejected call counts as available. For a key store fault, the comparison thus shows only that no call is blocked.
 
 use std::process::Command;
 
-use keyrum_lab::experiment::Experiment;
+use keyrum_lab::experiment::{Experiment, Status};
 use keyrum_lab::measure::Measurements;
 use keyrum_lab::scenario::{Component, ExecutionMode, FaultKind, Scenario, Setting};
 use keyrum_tests::keyrum;
@@ -25,10 +27,21 @@ const REAL_RUNS: u64 = 3;
 struct Medians {
     availability_percent: f64,
     outage_ms: f64,
+    /// Why runs cannot be compared: a check failed, or the fault had no effect.
+    problems: Vec<String>,
 }
 
 impl Medians {
     fn of(runs: impl Iterator<Item = Experiment>) -> Self {
+        let mut problems = Vec::new();
+        let runs = runs.inspect(|run| {
+            let conclusion = run.conclusion();
+            if conclusion.status == Status::Failed
+                || run.faults.iter().all(|fault| fault.effects == Some(0))
+            {
+                problems.push(format!("{}: {}", run.replay, conclusion.format_reasons()));
+            }
+        });
         let runs = Vec::from_iter(runs.map(|run| Measurements::of(&run).0));
         let median = |metric: &str| {
             let mut values = Vec::from_iter(runs.iter().map(|run| run[metric]));
@@ -38,6 +51,7 @@ impl Medians {
         Self {
             availability_percent: median("availability_percent"),
             outage_ms: median("longest_outage_ms"),
+            problems,
         }
     }
 }
@@ -47,8 +61,14 @@ fn scenario(kind: FaultKind) -> String {
     // An account has few key stores, and each client needs its own.
     let (regions, workload, clients) = match kind.component() {
         Component::Courier => (2, "primary-moves", CLIENTS),
+        _ if kind == FaultKind::Hold => (2, "primary-moves", CLIENTS),
         Component::KeyStores => (1, "key-stores", 4),
         _ => (1, "counters", CLIENTS),
+    };
+    let reads = if kind == FaultKind::Lag {
+        "reads = 'eventual'\n"
+    } else {
+        ""
     };
     let nodes = if kind == FaultKind::Ring { 5 } else { 3 };
     let settings = kind.settings().iter().filter_map(|setting| {
@@ -67,7 +87,7 @@ fn scenario(kind: FaultKind) -> String {
     });
     format!(
         "title = 't'\nminutes = 0.2\n[topology]\nregions = {regions}\nnodes = {nodes}\n\
-         [[workload]]\nkind = '{workload}'\nclients = {clients}\n[[fault]]\nkind = '{kind}'\nat = '3s'\n{}",
+         [[workload]]\nkind = '{workload}'\nclients = {clients}\n{reads}[[fault]]\nkind = '{kind}'\nat = '3s'\n{}",
         settings.collect::<String>()
     )
 }
@@ -127,8 +147,11 @@ fn a_simulation_predicts_real_processes() {
             real.outage_ms / 1e3
         );
         compared += 1;
-        if (simulated.availability_percent - real.availability_percent).abs()
-            > AVAILABILITY_TOLERANCE_POINTS
+        let problems = [simulated.problems, real.problems].concat();
+        print!("{}", problems.concat());
+        if !problems.is_empty()
+            || (simulated.availability_percent - real.availability_percent).abs()
+                > AVAILABILITY_TOLERANCE_POINTS
             || (simulated.outage_ms - real.outage_ms).abs() > OUTAGE_TOLERANCE_MS
         {
             differing.push(kind);
@@ -136,6 +159,6 @@ fn a_simulation_predicts_real_processes() {
     }
     assert!(
         (compared > 30 || compared == selected.len().max(1)) && differing.is_empty(),
-        "{compared} kinds; these differ: {differing:?}"
+        "{compared} kinds; these differ or cannot be compared: {differing:?}"
     );
 }

@@ -25,12 +25,13 @@ pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
         let mut finds = Vec::new();
         for (seed, total) in FIRST_SEEDS.into_iter().zip(&mut totals) {
             let cpu_before = cpu_time_of_children()?;
-            let find = search(keyrum, mechanism, seed)?;
+            let (failed_seed, check) = search(keyrum, mechanism, seed)?;
             let cpu_s = cpu_time_of_children()?
                 .saturating_sub(cpu_before)
                 .as_secs_f64();
             *total += cpu_s;
-            finds.push(format!("{cpu_s:.1} s ({find})"));
+            check_control(keyrum, failed_seed)?;
+            finds.push(format!("{cpu_s:.1} s (seed {failed_seed}: {check})"));
         }
         report.detail(format!("without {mechanism}: {}", finds.join(", ")));
     }
@@ -43,8 +44,8 @@ pub(super) fn run(keyrum: &Path, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Searches until a seed fails, and returns that seed and its first failed check as text.
-fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<String, Failure> {
+/// Searches until a seed fails, and returns that seed and its first failed check.
+fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<(u64, String), Failure> {
     let output = Command::new(keyrum)
         .args(["lab", "sim", "--json", "--until-failure"])
         .args([
@@ -61,9 +62,21 @@ fn search(keyrum: &Path, mechanism: Mechanism, first_seed: u64) -> Result<String
         .filter(|verdict| verdict["status"] == "failed")
         .find_map(|verdict| {
             let check = verdict["findings"][0]["check"].as_str()?;
-            Some(format!("seed {}: {check}", verdict["seed"]))
+            Some((verdict["seed"].as_u64()?, check.to_owned()))
         });
     Ok(find.ok_or_else(|| {
         format!("the search from seed {first_seed} found no failure without {mechanism}")
     })?)
+}
+
+/// Fails unless a seed passes with every mechanism on. Otherwise its failure says nothing about the missing one.
+fn check_control(keyrum: &Path, seed: u64) -> Result<(), Failure> {
+    let output = Command::new(keyrum)
+        .args(["lab", "sim", "--seed", &seed.to_string()])
+        .output()
+        .map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(format!("`keyrum lab sim --seed {seed}` does not pass even with every mechanism on").into())
 }
