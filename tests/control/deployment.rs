@@ -135,7 +135,7 @@ async fn a_simulated_deployment_is_checked_and_replayed() {
 }
 
 /// Catches a guarded cluster that seed files, or a start without its topology file, open to undeclared callers. Also
-/// catches a flag that does not replace the file's setting.
+/// catches a flag that does not replace the file's setting, and a `keyrum dev` that opens the cluster silently.
 #[tokio::test]
 async fn a_guarded_cluster_stays_guarded() {
     let identities = format!("{APP}/../../cluster-config/identities.toml");
@@ -183,6 +183,9 @@ async fn a_guarded_cluster_stays_guarded() {
             .await
             .contains("has a topology file")
     );
+    let line = line.replace("cluster up", "dev") + " -- true";
+    let text = Project::new().expect(0, &line).await;
+    assert!(text.contains("now accepts any access key"), "{text}");
 }
 
 /// Catches a seed option of the Rust package that does not reach the cluster.

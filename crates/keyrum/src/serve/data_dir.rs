@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use keyrum_control::discovery::run_file::remove_ready_file;
-use keyrum_node::data::{DataDir, DataError, UnlistedRegions};
-use keyrum_node::topology::Topology;
+use keyrum_node::data::{DataDir, DataError, TOPOLOGY, UnlistedRegions};
+use keyrum_node::output;
+use keyrum_node::topology::{Credentials, Topology};
 use keyrum_operator::{exposure, key_files};
 use keyrum_runtime::World;
 
@@ -27,4 +28,19 @@ pub(super) fn claim_data_dir(
     exposure::warn_about_exposed_files(&data_dir, topology);
     key_files::warn_about_missing_versions(&data_dir);
     Ok(data_dir)
+}
+
+/// Warns that `keyrum dev` lifts the restrictions of the topology with which this data directory last ran.
+pub(super) fn warn_if_guarded(data: &Path) {
+    let copy = data.join(TOPOLOGY);
+    let is_open =
+        |topology: Topology| topology.credentials == Credentials::Any && topology.test_clock;
+    if copy.exists() && !Topology::load(&copy).is_ok_and(is_open) {
+        let (data, copy) = (data.display(), copy.display());
+        output::print_stderr(&format!(
+            "keyrum: warning: `keyrum dev` ignores the restrictions in {copy}, so this cluster now accepts any access key, \
+             and any client can move its clock or erase its keys; to keep the restrictions, run `keyrum cluster up --config {copy} \
+             --data {data}` instead"
+        ));
+    }
 }

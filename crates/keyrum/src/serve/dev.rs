@@ -50,7 +50,7 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::commands::xks::mock_key_stores_error;
-use crate::serve::data_dir::claim_data_dir;
+use crate::serve::data_dir::{claim_data_dir, warn_if_guarded};
 use crate::serve::layout::Layout;
 use crate::serve::listen::EndpointListeners;
 use crate::serve::node::wait_for_stdin_close;
@@ -240,6 +240,7 @@ async fn prepare_data_dir(
 ) -> Result<(DataDir, Unlock), Failure> {
     let ready_file = args.ready_file.as_deref();
     let dir = claim_data_dir(world, data, topology, UnlistedRegions::Reject, ready_file)?;
+    warn_if_guarded(data);
     let unlock_file = args.unlock_args.unlock.as_deref();
     let unlock = unlock::obtain_keys(world, &dir, unlock_file, signals).await?;
     let root = dir.root();
