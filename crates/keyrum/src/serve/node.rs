@@ -129,7 +129,9 @@ impl NodeSetup {
             exposure::warn_about_exposed_files(&data_dir, &topology);
             if !topology.seed_files.is_empty() {
                 output::print_stderr(
-                    "keyrum: warning: a single node does not load `seed_files`; `keyrum cluster up` does",
+                    "keyrum: warning: `keyrum node` ignores `seed_files`, because loading them needs every Region, so it \
+                     creates none of their keys or roles; load them once with `keyrum cluster up`, and for several hosts, \
+                     move the result there with `keyrum cluster backup` and `keyrum cluster restore --config`",
                 );
             }
         }
