@@ -16,6 +16,7 @@ mod protocol;
 mod read_modes;
 mod request_quotas;
 mod seed;
+mod stack_names;
 mod stack_updates;
 mod sts;
 mod templates;

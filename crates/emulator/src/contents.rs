@@ -144,7 +144,7 @@ impl InitialContents {
             .await;
         let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
         self.print(&summary.or_else(|error| ignore_error(error, is_ignored))?);
-        seeds.remember_stacks().map_err(|cause| format!("cannot record the stacks in the data directory ({cause}); check its permissions and free space").into())
+        Ok(())
     }
 
     fn print(&self, summary: &str) {

@@ -108,6 +108,12 @@ pub enum SeedFileError {
         /// A description of the conflict.
         problem: String,
     },
+    /// The stacks conflict with those of earlier starts, or could not be recorded.
+    #[error("cannot load the templates: {problem}")]
+    Stacks {
+        /// The cause and the next step.
+        problem: String,
+    },
     /// A key could not be created. The keys that were created before it are kept.
     #[error("the seed file {}, {line}: {cause}. The keys before this line were created and are kept; correct the file \
              if necessary, and start again", file.display())]
@@ -146,6 +152,7 @@ impl SeedFileError {
                     file.display()
                 )
             }
+            Self::Stacks { .. } => self.to_string(),
             Self::CreationFailed { file, line, cause } => {
                 format!(
                     "ignoring the rest of the seed file {}, {line}: {cause}",
@@ -277,11 +284,6 @@ impl SeedFile {
             .iter()
             .map(|(at, text)| format!("the seed file {at}: {text}"));
         warnings.filter(|text| seen.insert(text.clone())).collect()
-    }
-
-    /// Records each stack's file in the data directory, unless that is temporary, so that no other file takes its keys.
-    pub fn remember_stacks(&self) -> std::io::Result<()> {
-        self.stack_files.write()
     }
 }
 

@@ -73,7 +73,7 @@ fn is_cluster_data(file: &Path) -> bool {
         "cluster.json",
         "cluster.spare.json",
         "run.json",
-        "stack-files.json",
+        keyrum_node::data::STACK_FILES,
         "lock",
         "certs",
         "key-stores",

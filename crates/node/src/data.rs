@@ -69,6 +69,9 @@ pub use multi_host::gossip::{MembershipGossip, NodePlacement};
 pub use record::{ClusterRecord, NodeRecord, RegionRecord, UnlistedRegions};
 pub use test_snapshot::{DataSnapshot, KeyFileContents};
 
+/// The file that records from which template each stack was loaded.
+pub const STACK_FILES: &str = "stack-files.json";
+
 use record::{
     SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,
     restore_record_from_spare, write_record,

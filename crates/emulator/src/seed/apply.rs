@@ -111,8 +111,8 @@ impl SeedFile {
             true,
         );
         let seeds = self.keys.iter().map(|key| &key.seed).collect();
-        let begun = Installation::begin(contents, seeds, nodes, update).await;
-        let mut installation = begun.map_err(|cause| failed(start.problem(cause)))?;
+        let begun = Installation::begin(contents, &self.stack_files, seeds, nodes, update).await;
+        let mut installation = begun.map_err(|problem| SeedFileError::Stacks { problem })?;
         let summary = self.apply_keys(nodes, wait).await?;
         installation.converge(&start).await.map_err(failed)?;
         // A key that is enabled again may lack replicas, and a policy may name a role that was created again after it.

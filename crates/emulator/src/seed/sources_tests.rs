@@ -41,7 +41,7 @@ impl Project {
             parameters,
         };
         let seeds = SeedFile::read_all(&sources, &defaults).map_err(|error| error.to_string())?;
-        seeds.remember_stacks().unwrap();
+        seeds.stack_files.write().unwrap();
         Ok(seeds)
     }
 
@@ -168,4 +168,42 @@ Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{Description: !ImportValue
     project.check("a c=a", "would reject the export a");
     project.check("a b c=b", "the import b is ambiguous");
     project.check("outer", "outer includes itself");
+}
+
+/// Catches an error that names only the effect of an invisible character, a comment or an empty file.
+#[test]
+fn errors_name_the_real_cause() {
+    for (text, expected) in [
+        (
+            "Resources:\n  Key:\n    Type:\u{a0}AWS::KMS::Key",
+            "line 3: the line contains a non-ASCII space",
+        ),
+        (
+            "// Keys\n{\n\"Resources\": {\"Key\": {\"Type\": \"AWS::KMS::Key\"}}}",
+            "line 1: the line contains a comment",
+        ),
+        ("\n", "the file is empty"),
+    ] {
+        Project::new(&[("file", text)]).check("app=file", expected);
+    }
+}
+
+/// Catches a key that makes a simulation irreproducible without a warning.
+#[test]
+fn generated_rsa_keys_are_found() {
+    for (spec, is_found) in [
+        ("RSA_2048", true),
+        ("RSA_2048, Origin: EXTERNAL", false),
+        ("ECC_NIST_P256", false),
+    ] {
+        let text = format!(
+            "Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{KeyUsage: SIGN_VERIFY, KeySpec: {spec}}}}}}}"
+        );
+        let seeds = Project::new(&[("app", &text)]).read("app", &[]).unwrap();
+        assert_eq!(
+            seeds.first_generated_rsa_key().is_some(),
+            is_found,
+            "{spec}"
+        );
+    }
 }

@@ -185,7 +185,7 @@ fn load_stacks(
             loader.source += 1;
         }
     }
-    files.assign(&mut claims, report)?;
+    files.assign(&mut claims)?;
     for (claim, text) in claims
         .into_iter()
         .zip(sources.iter().filter_map(|source| source.text.as_ref()))

@@ -21,8 +21,6 @@ const DISPOSABLE: &[&str] = &[
     // A copy gets its own `.gitignore` files.
     ".gitignore",
     "*/.gitignore",
-    // The paths of templates on this host.
-    "stack-files.json",
     // Derived from the history.
     "*/*/store/index",
     // Injected faults.

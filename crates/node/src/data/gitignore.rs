@@ -16,7 +16,7 @@ use keyrum_types::Region;
 use super::backup::copy::ORIGINAL_RECORD;
 use super::backup::secret_files::ORIGINAL_AUTHORITY;
 use super::record::{RECORD_FILE, SPARE_RECORD_FILE};
-use super::{TOPOLOGY, directory_entries, disposable};
+use super::{STACK_FILES, TOPOLOGY, directory_entries, disposable};
 
 const GITIGNORE: &str = ".gitignore";
 const IGNORE_ALL: &str = "*\n";
@@ -95,6 +95,7 @@ fn belongs_to_keyrum(root: &Path, entry: &Path) -> bool {
         RECORD_FILE,
         SPARE_RECORD_FILE,
         ORIGINAL_RECORD,
+        STACK_FILES,
         "domain-key.rotating",
     ];
     // A topology file that was there before the cluster is the user's.

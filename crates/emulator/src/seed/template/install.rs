@@ -25,9 +25,11 @@ use self::regions::{BATCH_SIZE, Regions};
 use super::catalog::Catalog;
 use super::keys::FinalSettings;
 use super::node::{Position, Result};
+use super::stack_names::StackFiles;
 
 mod absent_stacks;
 mod difference;
+mod guessed_names;
 mod identity_update;
 mod key_update;
 mod leftovers;
@@ -64,22 +66,30 @@ pub(in crate::seed) struct Installation<'a> {
     missing: Vec<String>,
     identities_created: usize,
     notice: Notice,
+    files: &'a StackFiles,
+    /// The warnings about stacks that pass to another file.
+    takeovers: String,
+}
+
+async fn wait_for_feature_level(nodes: &BTreeMap<Region, &Service>) {
+    let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
+    let is_behind =
+        |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
+    while nodes.values().any(is_behind) && Instant::now() < deadline {
+        sleep(Duration::from_millis(10)).await;
+    }
 }
 
 impl<'a> Installation<'a> {
     /// Records the stacks' resources.
     pub(in crate::seed) async fn begin(
         contents: &'a StackContents,
+        files: &'a StackFiles,
         seeds: Vec<&'a KeySeed>,
         nodes: &'a BTreeMap<Region, &'a Service>,
         update: bool,
     ) -> Result<Self, String> {
-        let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
-        let is_behind =
-            |node: &&Service| node.group().state().feature_level() < FEATURE_LEVEL_SUPPORTED;
-        while nodes.values().any(is_behind) && Instant::now() < deadline {
-            sleep(Duration::from_millis(10)).await;
-        }
+        wait_for_feature_level(nodes).await;
         let regions = Regions::read(nodes).await?;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
         let wanted = ownership::of_templates(&contents.catalog, &seeds, &identities);
@@ -102,14 +112,23 @@ impl<'a> Installation<'a> {
                     .insert(region.to_string(), [remark.to_owned()].into());
             }
         }
+        let (catalog, mut takeovers) = (&contents.catalog, String::new());
+        for guess in files.guesses() {
+            let warning = guessed_names::check(guess, &regions, catalog, &earlier, update)?;
+            takeovers.extend(warning);
+        }
         let mut recorded = ownership::combine(&regions, &wanted, &earlier, &seeds, &identities);
         absent_stacks::protect(
             &regions,
-            &contents.catalog,
+            catalog,
             [&earlier, &wanted],
             &mut recorded,
             update,
         )?;
+        // A new stack has its file even if this start fails. A takeover counts only once it is reported.
+        if takeovers.is_empty() {
+            files.write()?;
+        }
         regions.record(&recorded).await?;
         let arns = wanted.iter().map(|resource| resource.arn.clone());
         let missing = arns
@@ -125,6 +144,8 @@ impl<'a> Installation<'a> {
             missing,
             identities_created: 0,
             notice,
+            files,
+            takeovers,
         })
     }
 
@@ -337,11 +358,13 @@ impl<'a> Installation<'a> {
             }
         }
         self.regions.record(&self.recorded).await?;
+        self.files.write()?;
         let created = self.identities_created;
         Ok(format!(
-            "keyrum: roles, users and managed policies: {created} created, {} already existed\n{}{}",
+            "keyrum: roles, users and managed policies: {created} created, {} already existed\n{}{}{}",
             self.contents.identities.len() - created,
             self.contents.report,
+            self.takeovers,
             self.notice.render(self.update)
         ))
     }

@@ -5,19 +5,24 @@
 //!
 //! - Files of one name that are loaded together also get a directory's name, as in `orders-template`.
 //! - A data directory records each stack's file. That file keeps its name, and another project's file cannot take it.
+//!
+//! The record is a file, which backups include, because templates are evaluated before any node runs. It cannot tell a
+//! moved file from another project's, and version 1.4 wrote none. A name that it does not confirm is therefore a
+//! [`Guess`], which the installation checks against the resources that exist.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use keyrum_node::data::DataDir;
+use keyrum_node::data::STACK_FILES;
 use serde::{Deserialize, Serialize};
 
 use super::document::position;
 use super::node::Result;
-use super::report::Report;
 use super::stacks::Target;
 
-const RECORD_FILE: &str = "stack-files.json";
+/// The directory to which `sam build` writes its copy of a template.
+const SAM_BUILD: &str = ".aws-sam";
 
 /// A template that needs a stack.
 pub(super) struct Claim<'a> {
@@ -33,8 +38,20 @@ struct StackFile {
     stack: String,
     /// The account and Region.
     place: String,
-    /// The path, relative to the data directory's parent if it is below it, so that a project can move with its data.
+    /// The absolute path.
     file: PathBuf,
+    /// The path from the data directory's parent, if it is below it, which stays when a project moves with its data.
+    relative: Option<PathBuf>,
+}
+
+/// A stack whose name neither the user nor the record has given to its file.
+pub(super) struct Guess {
+    pub(super) file: PathBuf,
+    pub(super) target: Target,
+    /// The file from which a stack of this name was last loaded, if that is known.
+    pub(super) earlier_file: Option<PathBuf>,
+    /// The other names under which the file may have been loaded before.
+    pub(super) other_names: Vec<String>,
 }
 
 /// The files of a data directory's stacks.
@@ -43,6 +60,8 @@ pub(in crate::seed) struct StackFiles {
     /// The data directory, unless it is temporary.
     data_dir: Option<PathBuf>,
     stacks: Vec<StackFile>,
+    guesses: Vec<Guess>,
+    is_written: AtomicBool,
 }
 
 /// Returns the name of a file up to its first dot, as a stack name.
@@ -70,7 +89,7 @@ fn project(file: &Path) -> PathBuf {
     file.parent()
         .into_iter()
         .flatten()
-        .take_while(|part| *part != ".aws-sam")
+        .take_while(|part| *part != SAM_BUILD)
         .collect()
 }
 
@@ -78,12 +97,37 @@ fn place(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
 
+impl StackFile {
+    /// Returns whether `file` is this file, or one of the two is SAM's build of the other.
+    fn is_from(&self, file: &Path) -> bool {
+        let file = absolute(file);
+        let is_built = file.iter().chain(&self.file).any(|part| part == SAM_BUILD);
+        file == self.file
+            || is_built
+                && file.file_stem() == self.file.file_stem()
+                && project(&file) == project(&self.file)
+    }
+
+    fn is_claimed(&self, claims: &[Claim<'_>]) -> bool {
+        let mut claims = claims
+            .iter()
+            .filter(|claim| place(&claim.target) == self.place);
+        claims.any(|claim| {
+            if claim.is_named {
+                claim.target.name == self.stack
+            } else {
+                self.is_from(claim.file)
+            }
+        })
+    }
+}
+
 impl StackFiles {
     /// Reads the record of a data directory, which may not exist yet.
     pub(in crate::seed) fn read(data_dir: Option<&Path>) -> Result<Self> {
         let mut stacks = Vec::new();
         if let Some(file) = data_dir
-            .map(|dir| dir.join(RECORD_FILE))
+            .map(|dir| dir.join(STACK_FILES))
             .filter(|file| file.exists())
         {
             let read = std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
@@ -94,102 +138,182 @@ impl StackFiles {
         Ok(Self {
             data_dir: data_dir.map(absolute),
             stacks,
+            ..Self::default()
         })
     }
 
-    /// Stores the record in the data directory.
-    pub(in crate::seed) fn write(&self) -> io::Result<()> {
+    /// Returns the guesses that no installation has checked yet.
+    pub(super) fn guesses(&self) -> &[Guess] {
+        if self.data_dir.is_none() || self.is_written.load(Ordering::Relaxed) {
+            return &[];
+        }
+        &self.guesses
+    }
+
+    /// Stores the record in the data directory, which settles the guesses.
+    pub(in crate::seed) fn write(&self) -> Result<(), String> {
+        if !self.is_written.load(Ordering::Relaxed) {
+            self.write_file().map_err(|cause| format!("cannot record the stacks in the data directory ({cause}); check its permissions and free space"))?;
+            self.is_written.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn write_file(&self) -> io::Result<()> {
         match &self.data_dir {
-            Some(dir) if !self.stacks.is_empty() => keyrum_node::files::replace(
-                &dir.join(RECORD_FILE),
-                &serde_json::to_vec_pretty(&self.stacks)?,
-            ),
+            Some(dir) if !self.stacks.is_empty() || dir.join(STACK_FILES).exists() => {
+                keyrum_node::files::replace(
+                    &dir.join(STACK_FILES),
+                    &serde_json::to_vec_pretty(&self.stacks)?,
+                )
+            }
             _ => Ok(()),
         }
     }
 
-    fn base(&self) -> &Path {
-        self.data_dir
-            .as_deref()
-            .and_then(Path::parent)
-            .unwrap_or(Path::new("/"))
+    fn relative(&self, file: &Path) -> Option<PathBuf> {
+        let base = self.data_dir.as_deref()?.parent()?;
+        Some(absolute(file).strip_prefix(base).ok()?.to_owned())
+    }
+
+    fn has_moved_with_data(&self, earlier: &StackFile, file: &Path) -> bool {
+        earlier.relative.is_some() && earlier.relative == self.relative(file)
     }
 
     /// Gives each claim its final name, and records its file.
-    pub(super) fn assign(&mut self, claims: &mut [Claim<'_>], report: &mut Report) -> Result<()> {
-        let names = claims
-            .iter()
-            .map(|claim| self.choose(claim, claims, report));
-        let names = names.collect::<Result<Vec<_>>>()?;
-        for (claim, stack) in claims.iter_mut().zip(names) {
-            claim.target.name.clone_from(&stack);
-            let (place, file) = (place(&claim.target), absolute(claim.file));
-            let file = file.strip_prefix(self.base()).unwrap_or(&file).to_owned();
+    pub(super) fn assign(&mut self, claims: &mut [Claim<'_>]) -> Result<()> {
+        let targets = Vec::from_iter(claims.iter().map(|claim| {
+            Target {
+                name: self
+                    .known_name(claim)
+                    .or_else(|| self.moved_name(claim, claims))
+                    .unwrap_or_else(|| distinct_name(claim, claims)),
+                ..claim.target.clone()
+            }
+        }));
+        for (claim, target) in claims.iter().zip(&targets) {
+            if self.known_name(claim).is_none() {
+                let guess = self.guess(claim, target, &targets)?;
+                self.guesses.push(guess);
+            }
+        }
+        for (claim, target) in claims.iter_mut().zip(targets) {
+            let (stack, place, file) = (target.name.clone(), place(&target), absolute(claim.file));
+            claim.target = target;
             self.stacks
                 .retain(|earlier| earlier.stack != stack || earlier.place != place);
-            // A pipe has another path at every start, and JSON cannot hold every path.
-            if claim.file.is_file() && file.to_str().is_some() {
-                self.stacks.push(StackFile { stack, place, file });
+            // A pipe or standard input identifies no project, and JSON cannot hold every path.
+            if file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin") {
+                let relative = self.relative(&file);
+                self.stacks.push(StackFile {
+                    stack,
+                    place,
+                    file,
+                    relative,
+                });
             }
         }
         Ok(())
     }
 
-    fn choose(
-        &self,
-        claim: &Claim<'_>,
-        claims: &[Claim<'_>],
-        report: &mut Report,
-    ) -> Result<String> {
-        let (default, own_project) = (&claim.target.name, project(claim.file));
+    /// Returns the recorded stacks whose names a file of this name could have received.
+    fn namesakes(&self, claim: &Claim<'_>) -> Vec<&StackFile> {
+        let (default, place) = (&claim.target.name, place(&claim.target));
+        let suffix = format!("-{default}");
+        Vec::from_iter(self.stacks.iter().filter(|earlier| {
+            let has_prefix =
+                earlier.stack.ends_with(&suffix) && default_name(&earlier.file) == *default;
+            earlier.place == place && (earlier.stack == *default || has_prefix)
+        }))
+    }
+
+    /// Returns the name that the user or an earlier start has given to this very file.
+    fn known_name(&self, claim: &Claim<'_>) -> Option<String> {
         if claim.is_named {
-            return Ok(default.clone());
+            return Some(claim.target.name.clone());
         }
-        let earlier = self
-            .stacks
-            .iter()
-            .filter(|earlier| earlier.place == place(&claim.target));
-        let mut earlier = earlier.map(|earlier| (&earlier.stack, self.base().join(&earlier.file)));
-        let own = earlier.clone().rfind(|(stack, file)| {
-            let is_automatic = *stack == default
-                || default_name(file) == *default && is_qualified(stack, default, &own_project);
-            is_automatic && project(file) == own_project
-        });
-        if let Some((stack, _)) = own {
-            return Ok(stack.clone());
-        }
-        let (at, path) = (position(claim.file, 1), claim.file.display());
-        let name = distinct_name(claim, claims);
-        // Without a record, nothing shows which of the files an existing cluster has loaded.
-        let has_cluster = self
-            .data_dir
-            .as_deref()
-            .is_some_and(|dir| DataDir::read(dir).is_ok());
-        if name != *default && has_cluster && self.stacks.is_empty() {
-            report.warn(&at, format!(
-                "this stack is named {name}, because another template has the same file name; if the data directory \
-                 already has its keys, keep them with --seed-file {default}={path}"
-            ));
-        }
-        if let Some((_, other)) = earlier.find(|(stack, _)| **stack == name) {
-            let fact = format!(
-                "the data directory has the stack {name} from {}",
-                other.display()
-            );
-            let advice = format!("for a separate stack, use --seed-file OTHER-NAME={path}");
-            // A file that is gone has probably moved, and an identical one has been copied.
-            if other.is_file()
-                && claim.file.is_file()
-                && std::fs::read(&other).ok() != std::fs::read(claim.file).ok()
-            {
-                return Err(at.problem(format!("{fact}, whose keys this file would share; {advice}, or for the same stack, --seed-file {name}={path}")));
+        let own = self
+            .namesakes(claim)
+            .into_iter()
+            .rfind(|earlier| earlier.is_from(claim.file));
+        own.map(|earlier| earlier.stack.clone())
+    }
+
+    /// Returns the name that the file had in another checkout: that of the stack whose path ends most like its own,
+    /// unless another claim's path is as close.
+    fn moved_name(&self, claim: &Claim<'_>, claims: &[Claim<'_>]) -> Option<String> {
+        let default = &claim.target.name;
+        let likeness = |earlier: &StackFile, file: &Path| {
+            let (old, new) = (project(&earlier.file), project(file));
+            if self.has_moved_with_data(earlier, file) {
+                usize::MAX
+            } else if earlier.stack == *default || is_qualified(&earlier.stack, default, &new) {
+                old.iter()
+                    .rev()
+                    .zip(new.iter().rev())
+                    .take_while(|(old, new)| old == new)
+                    .count()
+            } else {
+                0
             }
-            report.warn(
-                &at,
-                format!("{fact}, and this file now takes over its keys; {advice}"),
-            );
+        };
+        let free = self
+            .namesakes(claim)
+            .into_iter()
+            .filter(|earlier| !earlier.is_claimed(claims));
+        let best = free.max_by_key(|earlier| likeness(earlier, claim.file))?;
+        let score = likeness(best, claim.file);
+        let contenders = claims.iter().filter(|other| {
+            other.target.is_same_stack(&claim.target) && likeness(best, other.file) >= score
+        });
+        (score > 0 && contenders.count() == 1).then(|| best.stack.clone())
+    }
+
+    /// Describes what is uncertain about a claim's new `target`. Fails if another project clearly has that stack.
+    fn guess(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> Result<Guess> {
+        let (name, region, path) = (&target.name, &target.region, claim.file.display());
+        let recorded = |name: &str| {
+            self.stacks
+                .iter()
+                .find(|earlier| earlier.stack == name && earlier.place == place(target))
+        };
+        let holder = recorded(name);
+        if let Some(holder) = holder.filter(|holder| self.is_other_project(holder, claim.file)) {
+            return Err(position(claim.file, 1).problem(format!(
+                "the data directory has the stack {name} from {}, whose keys this file would share; for a separate \
+                 stack, use --seed-file OTHER-NAME@{region}={path}, or for the same stack, --seed-file {name}@{region}={path}",
+                holder.file.display()
+            )));
         }
-        Ok(name)
+        let gone = self
+            .namesakes(claim)
+            .into_iter()
+            .filter(|earlier| !earlier.file.is_file());
+        let unrecorded = Some(&claim.target.name).filter(|default| recorded(default).is_none());
+        let other_names = gone
+            .map(|earlier| &earlier.stack)
+            .chain(unrecorded)
+            .filter(|name| {
+                let is_loaded = loaded
+                    .iter()
+                    .any(|other| other.name == **name && other.place() == target.place());
+                holder.is_none() && !is_loaded
+            });
+        Ok(Guess {
+            file: claim.file.to_owned(),
+            target: target.clone(),
+            earlier_file: holder.map(|holder| holder.file.clone()),
+            other_names: other_names.cloned().collect(),
+        })
+    }
+
+    /// Returns whether `file` can be neither a moved or copied `earlier` file, nor a version beside it.
+    fn is_other_project(&self, earlier: &StackFile, file: &Path) -> bool {
+        earlier.file.is_file()
+            && file.is_file()
+            && project(&earlier.file) != project(file)
+            && !self.has_moved_with_data(earlier, file)
+            && std::fs::read(&earlier.file).ok() != std::fs::read(file).ok()
     }
 }
 

@@ -185,6 +185,7 @@ impl PendingCopy {
         }
         for name in [
             "topology.toml",
+            crate::data::STACK_FILES,
             "domain-key.rotating",
             super::image::GAPS_FILE,
         ] {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::file_list::FileList;
 use crate::data::test_snapshot::files_below;
-use crate::data::{DataDir, DataError, REGION_KEY, TOPOLOGY};
+use crate::data::{DataDir, DataError, REGION_KEY, STACK_FILES, TOPOLOGY};
 
 /// The directory in which a backup keeps the original cluster's CA. A restored cluster has its own CA.
 pub(crate) const ORIGINAL_AUTHORITY: &str = "certs.original";
@@ -73,9 +73,9 @@ impl DataDir {
         Ok(files)
     }
 
-    /// Reads the topology, the mock key stores and the record of an unfinished domain key rotation.
+    /// Reads the topology, the mock key stores and the records of the stacks and of an unfinished domain key rotation.
     pub fn shared_files(&self) -> Result<FileList, DataError> {
-        let paths = [TOPOLOGY, "domain-key.rotating"].map(PathBuf::from);
+        let paths = [TOPOLOGY, STACK_FILES, "domain-key.rotating"].map(PathBuf::from);
         self.read_existing(paths.into_iter().chain(self.relative_files("key-stores")))
     }
 
