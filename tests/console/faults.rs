@@ -47,6 +47,8 @@ async fn an_outage_is_one_line_and_shades_its_region() {
     page.press("Kill eu-west-1/1").await;
     page.press("Heal eu-west-1/1").await;
     page.expect_no_text_in(".faults", "Killed").await;
+    // A node that is still starting cannot be told to clear its part of the hold.
+    page.expect_no_text_in("#banners", "no quorum").await;
     page.press("Heal fault 2").await;
     page.expect_text_in(".faults", "None").await;
     page.assert_no_errors();

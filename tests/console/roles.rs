@@ -1,5 +1,6 @@
 //! Tests the console's role picker.
 
+use keyrum_tests::Dev;
 use serde_json::json;
 
 use super::client::Client;
@@ -10,6 +11,19 @@ async fn pick(page: &mut Page, arn: &str) {
     page.press("Acting as").await;
     let is_picked = format!("enter('Role', '{arn}') && named('select', 'Role').value === '{arn}'");
     page.wait_until(arn, &is_picked).await;
+}
+
+/// Resets the cluster, and waits until the page has seen the end of that. Meanwhile it may see a Region without a quorum,
+/// to which it sends no requests.
+async fn reset(dev: &Dev, page: &mut Page) {
+    Client::of(dev).control("POST", "reset", json!({})).await;
+    // A status that lists this new Region is from after the reset.
+    Client::at(&dev.ready.endpoint, "eu-west-3")
+        .call("ListKeys", json!({}))
+        .await;
+    let is_current = "import('./store.js').then(({ regionNames, unavailable }) => \
+        regionNames().includes('eu-west-3') && !regionNames().some(unavailable))";
+    page.wait_until("the end of the reset", is_current).await;
 }
 
 /// Catches a role that is not offered, that cannot try a key without DescribeKey, or whose requests fail or become the
@@ -27,7 +41,7 @@ async fn a_picked_role_outlasts_a_reload_and_a_reset() {
     page.press("alias/orders").await;
     page.press("Encrypt and decrypt").await;
     page.enter("Plaintext", "hello").await;
-    Client::of(&dev).control("POST", "reset", json!({})).await;
+    reset(&dev, &mut page).await;
     page.press_button("Encrypt").await;
     page.expect_text("Encrypted 5 bytes in us-east-1").await;
     page.expect_text("export ACCESS_KEY_ID, SECRET_ACCESS_KEY and SESSION_TOKEN")
