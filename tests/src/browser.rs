@@ -71,6 +71,11 @@ impl Browser {
                 "--hide-scrollbars",
                 "--force-color-profile=srgb",
             ])
+            // Even a headless Chromium renders a start page and its address bar's popups, which takes seconds of CPU.
+            .args([
+                "--no-startup-window",
+                "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,PreloadTopChromeWebUI",
+            ])
             .arg(format!("--user-data-dir={}", profile.path().display()))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
