@@ -142,11 +142,26 @@ impl RawRequest {
             .map_err(|error| error.to_string())
     }
 
-    async fn exchange(&self, url: &str) -> Result<RawResponse, Box<dyn std::error::Error>> {
-        let host = url.strip_prefix("http://").ok_or("not an http URL")?;
-        let stream = TokioIo::new(World::real().network.connect(host).await?);
+    /// Sends the request `count` times over one HTTP/1.1 connection, and panics unless it always succeeds.
+    pub async fn repeat(&self, url: &str, count: usize) {
+        let host = url.strip_prefix("http://").expect("an http URL");
+        let request = self.build(host).unwrap();
+        let stream = TokioIo::new(World::real().network.connect(host).await.unwrap());
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+        let responses = async {
+            for _ in 0..count {
+                sender.ready().await?;
+                let response = collect(sender.send_request(request.clone()).await?).await?;
+                assert!(response.status.is_success(), "{}", response.text());
+            }
+            Ok(())
+        };
+        drive_connection(connection, responses).await.unwrap();
+    }
+
+    fn build(&self, host: &str) -> hyper::http::Result<Request<Full<Bytes>>> {
         let uri = if self.http2 {
-            format!("{url}{}", self.path)
+            format!("http://{host}{}", self.path)
         } else {
             self.path.clone()
         };
@@ -157,7 +172,13 @@ impl RawRequest {
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
-        let request = request.body(Full::new(Bytes::from(self.body.clone())))?;
+        request.body(Full::new(Bytes::from(self.body.clone())))
+    }
+
+    async fn exchange(&self, url: &str) -> Result<RawResponse, Box<dyn std::error::Error>> {
+        let host = url.strip_prefix("http://").ok_or("not an http URL")?;
+        let stream = TokioIo::new(World::real().network.connect(host).await?);
+        let request = self.build(host)?;
         // The connection's future must be polled together with the request's, and is dropped with it.
         let response = if self.http2 {
             let (mut sender, connection) =
@@ -174,10 +195,10 @@ impl RawRequest {
 }
 
 /// Polls `connection` until `response` completes.
-async fn drive_connection(
+async fn drive_connection<T>(
     connection: impl Future<Output = hyper::Result<()>>,
-    response: impl Future<Output = hyper::Result<RawResponse>>,
-) -> hyper::Result<RawResponse> {
+    response: impl Future<Output = hyper::Result<T>>,
+) -> hyper::Result<T> {
     let drive = async {
         // A connection error also fails the response.
         let _ = connection.await;

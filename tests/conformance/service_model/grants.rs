@@ -4,10 +4,9 @@
 //! `vary` sends a request once per value of the member at a JSON pointer, and asserts that the results differ. Its last
 //! argument extracts the result to compare from a successful response.
 
-use aws_sdk_kms::types::GrantOperation;
-use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use keyrum_tests::http::RawRequest;
 use keyrum_tests::requests::{KeyKind, MAC, SYMMETRIC};
-use keyrum_tests::sdk;
 use serde_json::{Value, json};
 
 use super::lists::cover_pagination;
@@ -318,21 +317,15 @@ async fn cover_retirement_and_revocation(kms: &KmsClient) {
 /// Creates the maximum number of grants on a key, and checks that one more is rejected.
 pub(super) async fn cover_quota(kms: &KmsClient) {
     const GRANTS_MAX: usize = 50_000;
+    const CONNECTIONS: usize = 50;
     let key = new_key(kms, SYMMETRIC, SINGLE_REGION).await;
-    // Use the SDK, because it reuses its connections.
-    let client = sdk::client(&kms.endpoint, kms.region, &kms.account);
     let ada = user_arn(kms, "ada");
-    let call = client
-        .create_grant()
-        .key_id(&key)
-        .grantee_principal(ada.as_str().expect("an ARN is a string"))
-        .operations(GrantOperation::Encrypt);
-    let granted = (0..GRANTS_MAX).map(|_| call.clone().send());
-    let mut granted = futures_util::stream::iter(granted).buffer_unordered(64);
-    while let Some(response) = granted.next().await {
-        response.expect("the key is below its grant quota");
-    }
     let body = json!({"KeyId": key, "GranteePrincipal": ada, "Operations": ["Encrypt"]});
+    // The unoptimized SDK would take more CPU time for these requests than Keyrum does.
+    let request = RawRequest::kms("CreateGrant", body.to_string())
+        .with_dummy_signature(&kms.account, kms.region);
+    join_all((0..CONNECTIONS).map(|_| request.repeat(&kms.endpoint, GRANTS_MAX / CONNECTIONS)))
+        .await;
     kms.assert_error("CreateGrant", body, "LimitExceededException")
         .await;
 }
