@@ -159,6 +159,40 @@ async fn an_address_does_not_identify_a_cluster() {
     }
 }
 
+/// Catches a command that takes a running copy of a data directory for the original.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_data_directory_is_another_cluster() {
+    let shared = tempfile::tempdir().unwrap();
+    let [original, copy] =
+        ["original", "copy"].map(|name| shared.path().join(name).display().to_string());
+    let start = async |data: &str| {
+        Dev::start(&["--regions", FIRST_REGION, "--nodes", "1", "--data", data]).await
+    };
+    drop(start(&original).await);
+    assert!(
+        Command::new("cp")
+            .args(["-a", &original, &copy])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let (first, second) = (start(&original).await, start(&copy).await);
+    let env = || {
+        command(&format!("env --data {original}"), shared.path())
+            .output()
+            .unwrap()
+    };
+    assert!(env().status.success());
+    let run_file = first.ready.data().join("run.json");
+    let run = std::fs::read_to_string(&run_file).unwrap();
+    std::fs::write(
+        &run_file,
+        run.replace(&first.ready.endpoint, &second.ready.endpoint),
+    )
+    .unwrap();
+    assert!(String::from_utf8_lossy(&env().stderr).contains("another cluster responds"));
+}
+
 /// Catches a status command that accepts `--watch` and prints only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_status_command_watches() {

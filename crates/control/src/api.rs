@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::controller::{Controller, LocalCluster};
-use crate::discovery::confirm;
+use crate::discovery::run_file::RUN_ID;
 use crate::discovery::run_file::RunFile;
 use crate::faults::FaultRequest;
 use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
@@ -33,7 +33,6 @@ const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes,
 /// Serves the control API of one cluster.
 pub struct ControlServer {
     cluster: LocalCluster,
-    cluster_id: Option<String>,
     /// The reason why the API is disabled, or `None` if it is enabled.
     disabled_reason: Option<&'static str>,
     /// Whether this server belongs to `keyrum endpoint`. It then controls only *standalone* nodes, which are started
@@ -83,7 +82,6 @@ impl ControlServer {
 
     fn new(cluster: LocalCluster, disabled_reason: Option<&'static str>) -> Self {
         Self {
-            cluster_id: confirm::cluster_id(&cluster.directory),
             cluster,
             disabled_reason,
             is_for_standalone_nodes: false,
@@ -205,8 +203,8 @@ impl ControlServer {
 }
 
 impl keyrum_endpoint::ControlApi for ControlServer {
-    fn cluster_id(&self) -> Option<&str> {
-        self.cluster_id.as_deref()
+    fn run_id(&self) -> Option<&str> {
+        Some(&RUN_ID)
     }
 
     fn handle(

@@ -77,9 +77,9 @@ impl<B: Executor> FrontEnd<B> {
         if let Some(id) = self
             .control
             .as_ref()
-            .and_then(|control| control.cluster_id()?.parse().ok())
+            .and_then(|control| control.run_id()?.parse().ok())
         {
-            response.headers_mut().insert(hooks::CLUSTER_ID_HEADER, id);
+            response.headers_mut().insert(hooks::RUN_ID_HEADER, id);
         }
         response
     }

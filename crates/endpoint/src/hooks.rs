@@ -50,13 +50,13 @@ pub trait RegionGate: Send + Sync + 'static {
     ) -> Option<BoxFuture<'static, Result<(), String>>>;
 }
 
-/// The header of the liveness response that holds the ID of the cluster.
-pub const CLUSTER_ID_HEADER: &str = "x-keyrum-cluster-id";
+/// The header of the liveness response that identifies this run of the cluster.
+pub const RUN_ID_HEADER: &str = "x-keyrum-run-id";
 
 /// Serves the paths below `/_keyrum/` other than health, liveness and the console.
 pub trait ControlApi: Send + Sync + 'static {
-    /// Returns the ID of the cluster, even if the API is disabled.
-    fn cluster_id(&self) -> Option<&str> {
+    /// Returns the ID of this run of the cluster, even if the API is disabled.
+    fn run_id(&self) -> Option<&str> {
         None
     }
 

@@ -30,7 +30,7 @@ mod unsupported_services;
 mod unverified_caller;
 
 pub use front_end::FrontEnd;
-pub use hooks::{CLUSTER_ID_HEADER, ControlApi, HookResponse, Hooks, RegionGate, hook_response};
+pub use hooks::{ControlApi, HookResponse, Hooks, RUN_ID_HEADER, RegionGate, hook_response};
 pub use in_process::{Endpoint, EndpointSettings, LocalNodes};
 pub use local_kms::{LocalKmsPort, RequestScope};
 pub use local_regions::{LocalRegions, ServedNode};

@@ -151,7 +151,7 @@ pub(crate) async fn running_data_dir(selector: &cli::ClusterSelector) -> Result<
     let Ok(run) = RunFile::find(&directory) else {
         return Ok(directory);
     };
-    let found = listener(&directory, &run).await;
+    let found = listener(&run).await;
     if found == Listener::Same {
         return Ok(directory);
     }
@@ -237,7 +237,7 @@ pub(crate) async fn endpoint_of(controller: &Controller) -> Result<Option<String
 
 /// Returns the endpoint in the run file of `directory`. Fails if another cluster responds there.
 pub(crate) async fn confirmed_endpoint(directory: &Path, run: RunFile) -> Result<String, Failure> {
-    match listener(directory, &run).await {
+    match listener(&run).await {
         Listener::Other => Err(other_cluster_error(directory, &run)),
         Listener::Same | Listener::Unknown => Ok(run.endpoint),
     }
@@ -278,7 +278,7 @@ async fn data_dir_for_endpoint(url: &str) -> Option<PathBuf> {
 /// Returns whether the cluster that responds at `url` is the one in `directory`.
 async fn responds_at(directory: &Path, url: &str) -> bool {
     match RunFile::find(directory) {
-        Ok(run) => listens_at(&run, url) && listener(directory, &run).await == Listener::Same,
+        Ok(run) => listens_at(&run, url) && listener(&run).await == Listener::Same,
         Err(_) => false,
     }
 }

@@ -1,7 +1,7 @@
 //! Confirms that the address in a run file leads to that file's cluster.
 //!
 //! An address does not identify a cluster. Jobs in different network namespaces can share a directory, and each have
-//! their own `127.0.0.1:4599`.
+//! their own `127.0.0.1:4599`. Nor does the ID in a data directory, which all copies of the directory share.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,8 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use hyper::body::Bytes;
-use keyrum_endpoint::CLUSTER_ID_HEADER;
-use keyrum_node::data::DataDir;
+use keyrum_endpoint::RUN_ID_HEADER;
 use keyrum_runtime::World;
 use keyrum_server::paths::LIVENESS_PATH;
 use serde_json::Value;
@@ -32,13 +31,8 @@ pub enum Listener {
     Unknown,
 }
 
-/// Returns the ID of the cluster in a data directory.
-pub(crate) fn cluster_id(directory: &Path) -> Option<String> {
-    Some(DataDir::read(directory).ok()?.record().cluster_id.clone())
-}
-
-/// Finds out which cluster responds at the endpoint in `run`, the run file of `directory`.
-pub async fn listener(directory: &Path, run: &RunFile) -> Listener {
+/// Finds out which cluster responds at the endpoint in `run`.
+pub async fn listener(run: &RunFile) -> Listener {
     // The liveness route accepts plain HTTP from its own machine.
     let Ok(url) = run
         .endpoint
@@ -53,12 +47,8 @@ pub async fn listener(directory: &Path, run: &RunFile) -> Listener {
     else {
         return Listener::Unknown;
     };
-    match response
-        .headers()
-        .get(CLUSTER_ID_HEADER)
-        .zip(cluster_id(directory))
-    {
-        Some((reported, own)) if *reported == own => Listener::Same,
+    match response.headers().get(RUN_ID_HEADER) {
+        Some(reported) if run.run_id.as_ref().is_some_and(|own| reported == own) => Listener::Same,
         Some(_) => Listener::Other,
         None => listener_without_id(&url, run).await,
     }

@@ -38,7 +38,7 @@ pub async fn find(default_port: u16) -> Result<Option<PathBuf>, AmbiguousCluster
     let mut confirmed = Vec::new();
     for (directory, run) in running() {
         let is_candidate = is_started_in(&run, &working_dir) || has_port(&run, default_port);
-        if is_candidate && listener(&directory, &run).await == Listener::Same {
+        if is_candidate && listener(&run).await == Listener::Same {
             confirmed.push((directory, run));
         }
     }

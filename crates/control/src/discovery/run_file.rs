@@ -8,12 +8,14 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::{fmt, io};
 
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{self, DataDir};
 use keyrum_node::files;
 use keyrum_peers::NodeName;
+use keyrum_runtime::World;
 use keyrum_types::{NodeId, Region};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
@@ -22,6 +24,13 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ControlError;
+
+/// Identifies this process in its run file and at its endpoint. A process ID would repeat across containers.
+pub(crate) static RUN_ID: LazyLock<String> = LazyLock::new(|| {
+    let mut bytes = [0; 16];
+    World::real().entropy.fill(&mut bytes);
+    format!("{:032x}", u128::from_le_bytes(bytes))
+});
 
 /// The addresses of a running cluster and its nodes. This is the content of the ready file.
 #[derive(Debug, Serialize)]
@@ -76,6 +85,8 @@ impl NodeAddresses {
 pub struct RunFile {
     /// The process ID of the supervisor.
     pub pid: u32,
+    /// The random ID that the supervisor's endpoint reports, or `None` before version 1.5.
+    pub run_id: Option<String>,
     /// The path of the supervisor's control socket, or `None` if the socket could not be created.
     pub control: Option<PathBuf>,
     /// The URL of the cluster's endpoint.
@@ -202,6 +213,7 @@ impl ClusterAddresses {
         #[derive(Serialize)]
         struct Run<'a> {
             pid: u32,
+            run_id: &'a str,
             control: Option<&'a Path>,
             started_in: Option<String>,
             first_use: bool,
@@ -211,6 +223,7 @@ impl ClusterAddresses {
         let working_dir = std::env::current_dir().ok();
         let run = Run {
             pid: std::process::id(),
+            run_id: &RUN_ID,
             control,
             first_use,
             started_in: working_dir.map(|working_dir| working_dir.to_string_lossy().into_owned()),
