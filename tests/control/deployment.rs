@@ -93,7 +93,7 @@ async fn extended_the_cdk_failover_is_denied_in_every_mode() {
         let is_ready = async || project.0.path().join("ready").exists();
         wait::until_true("the ready file", wait::LONG, is_ready).await;
         let failover = format!(
-            "eval \"$(./keyrum env --data data --role orders)\"; {program} ./keyrum fault outage us-east-1 --data data"
+            "exports=$(./keyrum env --data data --role orders) && eval \"$exports\" && {program} ./keyrum fault outage us-east-1 --data data"
         );
         project.expect_denial(&failover).await;
         project.expect(0, "./keyrum test reset --data data").await;
@@ -132,6 +132,24 @@ async fn a_simulated_deployment_is_checked_and_replayed() {
     project
         .expect(0, &format!("./{replay} --trace second; cmp first second"))
         .await;
+}
+
+/// Catches measurements that include the installation of the deployment.
+#[tokio::test]
+async fn the_installation_is_not_measured() {
+    let project = Project::new();
+    let run = format!(
+        "./keyrum lab sim --seed 1 --scenario app/failover.toml {SEED} --history history.json --json > verdict.json"
+    );
+    project.expect(0, &run).await;
+    let [history, verdict] = ["history.json", "verdict.json"].map(|name| {
+        serde_json::from_slice::<serde_json::Value>(&fs::read(project.0.path().join(name)).unwrap())
+            .unwrap()
+    });
+    assert_eq!(verdict["figures"]["replicas"], 0);
+    let members = history["members"].as_array().unwrap();
+    assert_eq!(members.len(), 2, "{members:?}");
+    assert_eq!(members[0]["at_us"], members[1]["at_us"]);
 }
 
 /// Catches a guarded cluster that seed files, or a start without its topology file, open to undeclared callers. Also

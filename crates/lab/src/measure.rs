@@ -394,6 +394,8 @@ fn periods_violating(
             });
         }
     }
+    // No state exists between the observations of one instant.
+    periods.retain(|period| period.from_us < period.until_us);
     periods.extend(violated_since.into_values().map(|from_us| Period {
         from_us,
         until_us: experiment.ended_us,

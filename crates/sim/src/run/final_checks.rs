@@ -68,6 +68,13 @@ impl Run {
                 );
             }
             self.count_domain_keys(&state);
+            if self.has_families() {
+                count_multi_region_events(
+                    &merged,
+                    self.seeded.first_own_index(region),
+                    &mut self.metrics,
+                );
+            }
             let keys = state.keys(account(), None).count();
             self.trace.line(
                 &trace_source,
@@ -89,9 +96,6 @@ impl Run {
                 self.findings.extend(findings);
                 self.findings
                     .extend(deletion_waits::check(region_histories().collect()));
-            }
-            for (_, history) in &histories {
-                count_multi_region_events(history, &mut self.metrics);
             }
         }
     }
@@ -331,10 +335,10 @@ fn read_history(node: NodeId, running: &NodeHandle) -> Result<NodeHistory, Strin
     })
 }
 
-/// Adds the multi-Region events in a Region's history to the metrics.
-fn count_multi_region_events(history: &History, metrics: &mut RunMetrics) {
+/// Adds the multi-Region events in a Region's history to the metrics, starting at the index `first`.
+fn count_multi_region_events(history: &History, first: LogIndex, metrics: &mut RunMetrics) {
     let mut replicated_keys = BTreeSet::new();
-    for event in history.values().flat_map(|entry| &entry.events) {
+    for event in history.range(first..).flat_map(|(_, entry)| &entry.events) {
         match event {
             Event::MessageApplied { .. } => metrics.messages += 1,
             Event::FamilyChanged { change, .. } => match change {

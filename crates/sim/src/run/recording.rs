@@ -167,9 +167,11 @@ impl Run {
             last_member_states: last,
             ..
         } = &mut self.recording;
+        // The changes of one cut happen at the same instant.
+        let mut cut_us = None;
         let mut record = |(key, region): &(String, usize), now: Option<(KeyState, bool)>| {
             members.push(MemberObservation {
-                at_us: recorder.now_us(),
+                at_us: *cut_us.get_or_insert_with(|| recorder.now_us()),
                 key: key.clone(),
                 region: cluster::region(*region).to_string(),
                 state: now.map(|(state, _)| state.name().into()),

@@ -118,7 +118,10 @@ impl Run {
         {
             let (region, state) = (machine.location.region, service.group().state());
             let last_index = self.seeded.last_indexes.entry(region).or_default();
-            *last_index = (*last_index).max(*service.group().applied().borrow());
+            let applied = *service.group().applied().borrow();
+            *last_index = (*last_index).max(applied);
+            // The nodes replay the installation when they start, which must not count as changes during the run.
+            self.monitors[region].advance(applied, state.clone());
             for key in state.all_keys() {
                 self.cluster_map
                     .seeded_keys
