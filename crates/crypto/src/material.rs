@@ -1,7 +1,5 @@
 //! Plaintext key material, its canonical encoding, and the IDs that identify it.
 
-use std::io::Write;
-
 use keyrum_types::{AccountId, Entropy, KeyId, MaterialId};
 use ring::digest;
 use zeroize::Zeroizing;
@@ -89,7 +87,7 @@ impl KeyName {
     /// Encodes the account's 12 digits, followed by the key ID's 17 bytes.
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
-        write!(&mut out[..12], "{}", self.account).expect("an account has 12 digits");
+        out[..12].copy_from_slice(&self.account.digits());
         out[12..].copy_from_slice(&self.key.to_bytes());
         out
     }

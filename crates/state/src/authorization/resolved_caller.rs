@@ -115,8 +115,7 @@ impl State {
         // The resource part of the ARN is `root`, `user/PATH/NAME` or `assumed-role/ROLE/SESSION_NAME`.
         match resource.split_once('/') {
             None if resource == "root" => {
-                let unique_id = caller.account.to_string().into();
-                Some(resolved(PrincipalKind::Root, None, unique_id))
+                Some(resolved(PrincipalKind::Root, None, root_id(caller)))
             }
             Some(("user", rest)) => {
                 let user = self.user(caller.account, rest.rsplit('/').next()?)?;
@@ -157,6 +156,16 @@ impl State {
             }
             _ => None,
         }
+    }
+}
+
+/// Returns a root user's unique ID, which is its account ID. Every node needs it for every write, so it is borrowed from
+/// the ARN where possible.
+fn root_id(caller: &Caller) -> Cow<'_, str> {
+    let digits = caller.account.digits();
+    match caller.arn.strip_suffix(":root") {
+        Some(arn) if arn.as_bytes().ends_with(&digits) => arn[arn.len() - digits.len()..].into(),
+        _ => caller.account.to_string().into(),
     }
 }
 
