@@ -17,10 +17,13 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 # whose symbols do not match.
 compile() {
   binary=$target/$triple/$1/keyrum
+  # Cargo strips the debug information by default, and zig then strips the symbols too.
+  local link_flag=-Cstrip=none
+  [[ $1 != dist-instrumented ]] || link_flag=
   shift
-  # A panic aborts, and the packages have no symbols for a backtrace, so unwind tables would only add 4 MB.
-  "${build[@]}" --locked --profile dist --package keyrum \
-    --config "build.rustflags=[$(printf '"%s",' -Cforce-unwind-tables=no "$@")]"
+  # A panic aborts, and the packages have no symbols for a backtrace, so unwind tables are useless.
+  "${build[@]}" --locked --profile dist --package keyrum --bin keyrum \
+    --config "build.rustflags=[$(printf '"%s",' -Cforce-unwind-tables=no "$@")]" -- $link_flag
   mkdir -p "${binary%/*}"
   cp -f "$target/$triple/dist/keyrum" "$binary"
 }

@@ -27,7 +27,9 @@ unstripped=${1-$(packages/binary.sh)}
 binary=$target/$triple/dist/keyrum
 mkdir -p "${binary%/*}"
 # Replace the old binary instead of overwriting it, because it may be a hard link into Cargo's cache.
-strip -o "$binary.stripped" "$unstripped"
+# A binary of another profile may unwind.
+[[ $# == 0 ]] || strip=(strip)
+"${strip[@]}" -o "$binary.stripped" "$unstripped"
 mv -f "$binary.stripped" "$binary"
 
 if [[ $os == linux && $# == 0 ]]; then

@@ -28,7 +28,9 @@ Linux)
   os=linux
   triple=$machine-unknown-linux-gnu
   wheel=manylinux_2_28_$machine
-  build=(cargo zigbuild --target "$triple.2.28")
+  build=(cargo-zigbuild rustc --target "$triple.2.28")
+  # Fat LTO emits 3 MB of unwind tables, although binary.sh disables them.
+  strip=(strip --remove-section=.eh_frame --remove-section=.eh_frame_hdr)
   nobody=(--owner=0 --group=0)
   checksum=(sha256sum)
   ;;
@@ -37,7 +39,8 @@ Darwin)
   triple=${machine/arm64/aarch64}-apple-darwin
   wheel=macosx_11_0_$machine
   export MACOSX_DEPLOYMENT_TARGET=11.0
-  build=(cargo build --target "$triple")
+  build=(cargo rustc --target "$triple")
+  strip=(strip)
   nobody=(--uid 0 --gid 0)
   checksum=(shasum -a 256)
   ;;
