@@ -36,6 +36,12 @@ fn extended_a_few_swarm_seeds_pass() {
     all_pass(&Vec::from_iter((2..8).map(Run::swarm)));
 }
 
+/// Catches a leader that needs its hung disk to replicate, because it has evicted its last durable entry.
+#[test]
+fn a_leader_replicates_without_reading_its_disk() {
+    all_pass(&[Run::swarm(31223)]);
+}
+
 /// Catches a search that has become too weak to notice a missing mechanism.
 #[test]
 #[ignore = "a search for each mechanism: some minutes"]

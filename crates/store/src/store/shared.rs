@@ -92,11 +92,12 @@ impl Shared {
         first_failure
     }
 
-    /// Evicts durable rows, which are those up to and including `last`, until the recent rows fit their memory limit.
+    /// Evicts rows before `last`, the last durable one, until the recent rows fit their memory limit. That row stays,
+    /// because a leader reads it to replicate the next one, which must work even if its disk hangs.
     pub(crate) fn evict_durable_rows(&self, last: LogIndex) {
         let mut view = lock(&self.view);
         while view.recent_bytes > self.recent_bytes_max
-            && view.recent.front().is_some_and(|row| row.index <= last)
+            && view.recent.front().is_some_and(|row| row.index < last)
         {
             view.evict_oldest_row();
         }
