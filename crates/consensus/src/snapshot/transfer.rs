@@ -24,8 +24,12 @@ use crate::rpc::pacer::Pacer;
 use crate::rpc::peer_directory::PeerDirectory;
 use crate::snapshot::{Snapshot, SnapshotHeader, SnapshotSource};
 
-/// How long one piece of a snapshot, or its installation, may take in the first attempt.
-const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the header or one piece may take in the first attempt, beyond the link's latency. A connection that breaks
+/// silently delays the follower by this much.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The shortest timeout for a whole chunk, and for the installation.
+const LONG_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 type TransferError = Box<dyn Error + Send + Sync>;
 
@@ -58,7 +62,8 @@ pub(crate) async fn send(
     // The next transfer may have another client, which could not continue this one's connection attempt.
     peer.wait_until_connected().await?;
     let (timeouts, started) = (&directory.snapshot_timeouts, Instant::now());
-    let step_timeout = timeouts.at_least(follower, STEP_TIMEOUT);
+    let latency = 4 * peer.round_trip().unwrap_or_default();
+    let step_timeout = timeouts.at_least(follower, STEP_TIMEOUT + latency);
     let sent = send_steps(directory, peer, vote, source, step_timeout).await;
     match sent.as_ref().map_err(|error| error.downcast_ref()) {
         Ok(_) => timeouts.record_success(follower, started.elapsed()),
@@ -76,6 +81,7 @@ async fn send_steps(
     source: SnapshotSource,
     step_timeout: Duration,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
+    let long_timeout = step_timeout.max(LONG_STEP_TIMEOUT);
     let blocking = directory.world.blocking;
     let (SnapshotHeader { meta, digest, .. }, mut reader) = source.open(blocking).await?;
     let header = TransferHeader { vote, meta, digest };
@@ -102,7 +108,7 @@ async fn send_steps(
         let Some(chunk) = chunk? else { break };
         if !in_pieces {
             () = pacer
-                .call(peer, kind, &chunk, chunk.len(), step_timeout)
+                .call(peer, kind, &chunk, chunk.len(), long_timeout)
                 .await?;
             continue;
         }
@@ -119,7 +125,7 @@ async fn send_steps(
                 .await?;
         }
     }
-    let response = peer.call(RpcKind::SnapshotEnd, &(), step_timeout).await?;
+    let response = peer.call(RpcKind::SnapshotEnd, &(), long_timeout).await?;
     Ok(Format::from_layout(response)?)
 }
 

@@ -42,6 +42,12 @@ fn a_leader_replicates_without_reading_its_disk() {
     all_pass(&[Run::swarm(31223)]);
 }
 
+/// Catches a restarted follower that stays behind while its leader waits on a dead snapshot connection.
+#[test]
+fn a_silent_snapshot_connection_is_soon_replaced() {
+    all_pass(&[Run::swarm(31073)]);
+}
+
 /// Catches a search that has become too weak to notice a missing mechanism.
 #[test]
 #[ignore = "a search for each mechanism: some minutes"]
