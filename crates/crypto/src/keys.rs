@@ -15,9 +15,9 @@
 //! forbids. Trade-off: `EXTERNAL_MU` signing is slower, and there are more dependencies to update. We would drop the
 //! extra libraries if aws-lc-rs added these APIs.
 //!
-//! aws-lc does not accept an external random source. An injected [`Entropy`] therefore does not determine RSA keys, or
-//! the signatures, ciphertexts and encapsulations that aws-lc produces, and these differ between simulations with the
-//! same seed. It does determine all other keys.
+//! aws-lc does not accept an external random source. A seeded [`Entropy`] determines every key, because the rsa crate then
+//! generates RSA keys. It does not determine the randomized signatures, ciphertexts and encapsulations that aws-lc
+//! produces, and these differ between simulations with the same seed.
 
 mod agreement;
 mod ecc;
@@ -136,7 +136,7 @@ enum ParsedKey {
 /// Generates material of any spec. The Region's `partition` (`aws`, `aws-cn`, ...) determines the length of symmetric
 /// keys.
 ///
-/// The material comes from `entropy`, except for RSA, whose generator uses its own randomness. RSA generation is slow
+/// The material comes from `entropy`, except for RSA outside a simulation. RSA generation is slow
 /// (measured: 50, 180 and 600 ms for 2048, 3072 and 4096 bits, and often several times that), so run it on a separate
 /// thread.
 pub fn generate_material(
@@ -151,7 +151,7 @@ pub fn generate_material(
                 .expect("symmetric and HMAC specs have a secret length")
                 .start()
         }
-        KeyFamily::Rsa => return rsa::generate(spec),
+        KeyFamily::Rsa => return rsa::generate(spec, entropy),
         KeyFamily::MlDsa => ml_dsa::SEED_BYTES,
         KeyFamily::MlKem => ml_kem::SEED_BYTES,
         KeyFamily::Sm2 => return Ok(sm2::generate(entropy)),

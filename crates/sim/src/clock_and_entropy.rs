@@ -27,6 +27,10 @@ impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         lock(&self.0).fill_bytes(bytes);
     }
+
+    fn is_seeded(&self) -> bool {
+        true
+    }
 }
 
 /// The simulated time since the start of the run, in milliseconds. Clones share the time.

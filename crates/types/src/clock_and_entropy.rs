@@ -16,4 +16,10 @@ pub trait Entropy: Send + Sync + 'static {
     /// Fills all of `bytes`. If the source fails, it terminates the process, because there is no safe way to continue
     /// without randomness.
     fn fill(&self, bytes: &mut [u8]);
+
+    /// Returns whether a seed determines the bytes, as in a simulation. Every key must then come from this source, even
+    /// where a library's own source is faster.
+    fn is_seeded(&self) -> bool {
+        false
+    }
 }

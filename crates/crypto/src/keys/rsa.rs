@@ -1,4 +1,4 @@
-//! RSA key pairs, through aws-lc-rs.
+//! RSA key pairs, through aws-lc-rs. It accepts no external random source, so the rsa crate generates a simulation's keys.
 
 use std::sync::OnceLock;
 
@@ -16,10 +16,12 @@ use aws_lc_rs::signature::{
 use keyrum_types::{
     EncryptionAlgorithm, Entropy, KeySpec, MessageType, SigningAlgorithm, WrappingAlgorithm,
 };
+use pkcs8::EncodePrivateKey;
 use zeroize::Zeroizing;
 
 use super::KeyOperationError;
 use crate::material::MaterialSecret;
+use crate::rng::EntropyRng;
 
 /// The error for a library failure that the caller did not cause.
 const FAILED: KeyOperationError = KeyOperationError::Library("aws-lc");
@@ -114,14 +116,23 @@ fn oaep(algorithm: EncryptionAlgorithm) -> Option<&'static OaepAlgorithm> {
     }
 }
 
-/// Generates a key pair with aws-lc's own randomness.
-pub(super) fn generate(spec: KeySpec) -> Result<MaterialSecret, KeyOperationError> {
+/// Generates a key pair from `entropy` if that is seeded, and otherwise with aws-lc's own randomness.
+pub(super) fn generate(
+    spec: KeySpec,
+    entropy: &dyn Entropy,
+) -> Result<MaterialSecret, KeyOperationError> {
     let size = match spec {
         KeySpec::Rsa2048 => KeySize::Rsa2048,
         KeySpec::Rsa3072 => KeySize::Rsa3072,
         KeySpec::Rsa4096 => KeySize::Rsa4096,
         _ => return Err(KeyOperationError::UnsupportedAlgorithm { spec }),
     };
+    if entropy.is_seeded() {
+        return rsa::PrivateKey::new(&mut EntropyRng(entropy), size.len() * 8)
+            .ok()
+            .and_then(|pair| import(spec, pair.to_pkcs8_der().ok()?.as_bytes()))
+            .ok_or(KeyOperationError::Library("rsa"));
+    }
     let pair = KeyPair::generate(size).map_err(|_| FAILED)?;
     canonical(&pair).ok_or(FAILED)
 }

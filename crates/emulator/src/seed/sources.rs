@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use keyrum_node::deployment::SeedSource;
-use keyrum_types::{KeyFamily, Origin, text};
+use keyrum_types::text;
 
 use super::template::{self, Position, Problem, StackFiles, TemplateSource, position};
 use super::yaml::{LineError, misread_line};
@@ -98,17 +98,6 @@ impl SeedFile {
             Some((key, problem)) => Err(invalid(&key.file, key.line, problem)),
             None => Ok(seeds),
         }
-    }
-
-    /// Returns the position of the first key for which Keyrum generates an RSA key pair. No simulation's seed controls that.
-    pub fn first_generated_rsa_key(&self) -> Option<Position> {
-        let key = self.keys.iter().find(|SeedFileKey { seed, .. }| {
-            seed.spec.family() == KeyFamily::Rsa
-                && seed.origin != Origin::External
-                && seed.materials.is_empty()
-        })?;
-        let (file, line) = (key.file.as_path().into(), key.line);
-        Some(Position { file, line })
     }
 
     /// Adds the keys of a file in the format of Keyrum or local-kms.

@@ -95,6 +95,42 @@ fn files_of_one_name_have_separate_stacks() {
     project.check("template=b/template.yaml", "<template> []");
 }
 
+/// Catches another service's file that passes for a moved one, and a moved or copied file that is rejected.
+#[test]
+fn only_the_same_file_takes_over_a_stack() {
+    for (file, is_edited, is_gone, is_accepted) in [
+        ("billing/template.yaml", true, false, false),
+        ("billing/template.yaml", true, true, false),
+        ("billing/template.yaml", false, false, false),
+        ("orders/template.billing.yaml", true, false, false),
+        ("other/orders/template.yaml", true, false, false),
+        ("renamed/template.yaml", false, true, true),
+        ("copy/orders/template.yaml", false, false, true),
+        ("moved/orders/template.yaml", true, true, true),
+        ("orders/template.json", true, true, true),
+    ] {
+        let text = KEY.to_owned()
+            + if is_edited {
+                "\nDescription: other"
+            } else {
+                ""
+            };
+        let project = Project::new(&[("orders/template.yaml", KEY), (file, &text)]);
+        project.check("orders/template.yaml", "<template>");
+        if is_gone {
+            std::fs::remove_file(project.0.path().join("orders/template.yaml")).unwrap();
+        }
+        project.check(
+            file,
+            if is_accepted {
+                "<template>"
+            } else {
+                "whose keys this file would share"
+            },
+        );
+    }
+}
+
 /// Catches a value that passes between files in only one order, and a replica that lacks its primary key's spec.
 #[test]
 fn files_share_values_in_any_order() {
@@ -185,25 +221,5 @@ fn errors_name_the_real_cause() {
         ("\n", "the file is empty"),
     ] {
         Project::new(&[("file", text)]).check("app=file", expected);
-    }
-}
-
-/// Catches a key that makes a simulation irreproducible without a warning.
-#[test]
-fn generated_rsa_keys_are_found() {
-    for (spec, is_found) in [
-        ("RSA_2048", true),
-        ("RSA_2048, Origin: EXTERNAL", false),
-        ("ECC_NIST_P256", false),
-    ] {
-        let text = format!(
-            "Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{KeyUsage: SIGN_VERIFY, KeySpec: {spec}}}}}}}"
-        );
-        let seeds = Project::new(&[("app", &text)]).read("app", &[]).unwrap();
-        assert_eq!(
-            seeds.first_generated_rsa_key().is_some(),
-            is_found,
-            "{spec}"
-        );
     }
 }

@@ -39,8 +39,8 @@ const FINGERPRINTED: [&str; 20] = [
     "Signature",
 ];
 
-/// The fields of an import that depend on its RSA wrapping key, which no seed controls.
-const UNSEEDED: [&str; 3] = ["EncryptedKeyMaterial", "ImportToken", "PublicKey"];
+/// The field of an import that has RSA-OAEP's random padding, which no seed controls.
+const UNSEEDED: &str = "EncryptedKeyMaterial";
 
 /// The length of a fingerprint in bytes.
 const FINGERPRINT_BYTES: usize = 8;
@@ -300,16 +300,16 @@ impl Recorder {
     }
 }
 
-/// Returns a request or response without the fields of an import that would make two traces of one seed differ.
+/// Returns a request or response without the field of an import that would make two traces of one seed differ.
 fn for_trace(value: &Value) -> Cow<'_, Value> {
     let Some(fields) = value
         .as_object()
-        .filter(|fields| fields.contains_key("ImportToken"))
+        .filter(|fields| fields.contains_key(UNSEEDED))
     else {
         return Cow::Borrowed(value);
     };
     let mut fields = fields.clone();
-    fields.retain(|name, _| !UNSEEDED.contains(&name.as_str()));
+    fields.remove(UNSEEDED);
     Cow::Owned(fields.into())
 }
 

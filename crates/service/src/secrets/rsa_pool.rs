@@ -5,7 +5,7 @@
 //! process share the pool, which also supplies wrapping keys for imports. If a request times out while its key pair is
 //! being generated, the finished pair goes into the pool.
 //!
-//! A simulation generates nothing in advance, because aws-lc uses randomness that no seed controls.
+//! A simulation generates nothing in advance, because no seed controls the timing of a thread.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

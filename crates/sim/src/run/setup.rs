@@ -188,7 +188,7 @@ impl RunSetup<'_> {
         let (seed, scenario) = (self.seed, self.scenario);
         let effects = EffectCounts::default();
         let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
-        // Imports exchange RSA wrapping keys.
+        // No seed controls the padding of wrapped key material.
         if self
             .workloads
             .iter()

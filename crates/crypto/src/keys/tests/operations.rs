@@ -1,7 +1,7 @@
 //! Tests of the operations that each key spec supports and rejects.
 
 use keyrum_types::{
-    EncryptionAlgorithm, KeyFamily, KeySpec, KeyUsage, MessageType, SigningAlgorithm,
+    EncryptionAlgorithm, Entropy, KeyFamily, KeySpec, KeyUsage, MessageType, SigningAlgorithm,
     WrappingAlgorithm,
 };
 
@@ -267,18 +267,31 @@ fn keys_have_the_observed_sizes() {
     assert!(any_key(KeySpec::Hmac256).public_key_der().is_none());
 }
 
-/// Catches key generation that ignores the given entropy, which would make simulations nondeterministic. RSA is
-/// omitted, because it uses its own randomness.
+/// Entropy as a simulation has it.
+struct Seeded(CountingEntropy);
+
+impl Entropy for Seeded {
+    fn fill(&self, bytes: &mut [u8]) {
+        self.0.fill(bytes);
+    }
+
+    fn is_seeded(&self) -> bool {
+        true
+    }
+}
+
+/// Catches key generation that ignores the given entropy, which would make simulations nondeterministic.
 #[test]
 fn the_same_entropy_generates_the_same_key() {
-    for spec in usable_specs().filter(|spec| spec.family() != KeyFamily::Rsa) {
+    for spec in usable_specs() {
         let generate = |seed: u64| {
-            let entropy = CountingEntropy(seed.into());
+            let entropy = Seeded(CountingEntropy(seed.into()));
             let material = generate_material(spec, "aws-cn", &entropy);
             material.ok().unwrap()
         };
-        assert_eq!(generate(1).expose(), generate(1).expose(), "{spec}");
-        assert_ne!(generate(1).expose(), generate(999).expose(), "{spec}");
+        let first = generate(1);
+        assert_eq!(first.expose(), generate(1).expose(), "{spec}");
+        assert_ne!(first.expose(), generate(999).expose(), "{spec}");
     }
 }
 

@@ -1,14 +1,13 @@
 //! Reads the deployment of an experiment, and chooses the Regions that its flags leave open.
 
 use std::path::Path;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use keyrum_emulator::contents::{InitialContents, SeedOptions, SummaryOutput};
 use keyrum_lab::names::{REGIONS, default_regions};
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_node::assembly::attestation_roots;
 use keyrum_node::deployment::Deployment;
-use keyrum_node::output;
 use keyrum_sim::{REGIONS_MAX, SimOptions};
 
 use crate::Failure;
@@ -43,26 +42,9 @@ pub(super) fn add_to(options: &mut SimOptions, args: &LabSim) -> Result<(), Fail
     };
     let mut contents = read(&deployment)?;
     contents.require_regions(&deployment.regions, REMEDY)?;
-    warn_if_not_reproducible(&contents);
     contents.summary = SummaryOutput::Stderr;
     options.provision = Some(Arc::new(contents));
     Ok(())
-}
-
-/// Warns once, although a sweep checks each of its cells.
-fn warn_if_not_reproducible(contents: &InitialContents) {
-    static WARNING: Once = Once::new();
-    if let Some(at) = contents
-        .seeds()
-        .and_then(|seeds| seeds.first_generated_rsa_key())
-    {
-        WARNING.call_once(|| {
-            output::print_stderr(&format!(
-                "keyrum: warning: the seed file {at}: this RSA key differs in every run, so --seed does not reproduce a run \
-                 exactly; define it with `material`, in Keyrum's seed format"
-            ));
-        });
-    }
 }
 
 /// Moves a mechanism's built-in scenario to a deployment's Regions. Returns the scenario's text, and the deployment with
