@@ -80,14 +80,40 @@ fn a_guessed_name_is_never_silent() {
         let error = services.start("data", flags).unwrap_err();
         assert!(error.contains("--seed-file template@us-east-1="), "{error}");
     }
-    for (file, warns) in [
-        ("template", true),
-        ("template", false),
-        ("template.x", true),
-    ] {
+    for warns in [true, false] {
         let text = services
-            .start("data", &format!("--seed-file src/y/{file}.yaml"))
+            .start("data", "--seed-file src/y/template.yaml")
             .unwrap();
         assert_eq!(text.contains("OTHER-NAME"), warns, "{text}");
     }
+    let error = services
+        .start("data", "--seed-file src/y/template.x.yaml")
+        .unwrap_err();
+    assert!(error.contains("would share"), "{error}");
+}
+
+/// Catches a second service that gets the key of a stack whose file is unknown, and an edited template that does not.
+#[test]
+fn resources_tell_services_apart() {
+    let services = Services::new();
+    let start = |aliases: &str| {
+        let mut text =
+            "Transform: AWS::Serverless-2016-10-31\nResources:\n  Key: {Type: AWS::KMS::Key}\n  \
+            Function: {Type: AWS::Serverless::Function}\n"
+                .to_owned();
+        for name in aliases.split(' ') {
+            text += &format!(
+                "  {name}: {{Type: AWS::KMS::Alias, Properties: {{AliasName: alias/{name}, TargetKeyId: !Ref Key}}}}\n"
+            );
+        }
+        fs::write(services.0.path().join("template.yaml"), text).unwrap();
+        services.shell("rm -f data/stack-files.json").unwrap();
+        services.start("data", "--seed-file template.yaml")
+    };
+    let first = start("orders old").unwrap();
+    let error = start("billing").unwrap_err();
+    assert!(error.contains("alias/billing instead of"), "{error}");
+    let edited = start("orders new").unwrap();
+    assert_eq!(keys(&edited), keys(&first));
+    assert!(!edited.contains("billing"), "{edited}");
 }

@@ -168,13 +168,14 @@ fn load_stacks(
             region: source.region.as_ref().unwrap_or(home.1).clone(),
             tags: [].into(),
         };
-        if text.is_some() {
+        if let Some(text) = text {
             let is_named = target.apply(overrides, &start)? || source.stack.is_some();
             // A file's own name and Region are more specific than a pseudo parameter.
             target.name = source.stack.clone().unwrap_or(target.name);
             target.region = source.region.clone().unwrap_or(target.region);
             claims.push(Claim {
                 file,
+                text,
                 target,
                 is_named,
             });
@@ -186,11 +187,8 @@ fn load_stacks(
         }
     }
     files.assign(&mut claims)?;
-    for (claim, text) in claims
-        .into_iter()
-        .zip(sources.iter().filter_map(|source| source.text.as_ref()))
-    {
-        let template = loader.reader.parse(claim.file, text)?;
+    for claim in claims {
+        let template = loader.reader.parse(claim.file, claim.text)?;
         loader.add_stack(template, claim.target, None)?;
         loader.source += 1;
     }

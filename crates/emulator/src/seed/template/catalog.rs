@@ -7,6 +7,7 @@ use keyrum_types::{AccountId, Region};
 use serde_json::{Map, Value, json};
 
 use super::node::Position;
+use super::stacks::Target;
 
 /// The stacks of all templates that were loaded together.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +44,16 @@ pub struct LoadedStack {
 }
 
 impl LoadedStack {
+    /// Returns what the stack's generated IDs and names follow from.
+    pub(super) fn target(&self) -> Target {
+        Target {
+            name: self.name.clone(),
+            account: self.account,
+            region: self.region.clone(),
+            tags: BTreeMap::new(),
+        }
+    }
+
     /// Returns the stack's entry in the ready file.
     pub fn to_json(&self) -> Value {
         let resources =

@@ -6,8 +6,8 @@
 //! - Files of one name that are loaded together also get a directory's name, as in `orders-template`.
 //! - A data directory records each stack's file. That file keeps its name, and another project's file cannot take it.
 //!
-//! The record is a file, which backups include, because templates are evaluated before any node runs. It cannot tell a
-//! moved file from another project's, and version 1.4 wrote none. A name that it does not confirm is therefore a
+//! The record is a file, which backups include, because templates are evaluated before any node runs. It cannot prove
+//! that a file has moved, and version 1.4 wrote none. A name that it does not confirm is therefore a
 //! [`Guess`], which the installation checks against the resources that exist.
 
 use std::io;
@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyrum_node::data::STACK_FILES;
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
 
 use super::document::position;
 use super::node::Result;
@@ -27,6 +28,7 @@ const SAM_BUILD: &str = ".aws-sam";
 /// A template that needs a stack.
 pub(super) struct Claim<'a> {
     pub(super) file: &'a Path,
+    pub(super) text: &'a str,
     pub(super) target: Target,
     /// Whether the user has chosen the target's name.
     pub(super) is_named: bool,
@@ -42,6 +44,9 @@ struct StackFile {
     file: PathBuf,
     /// The path from the data directory's parent, if it is below it, which stays when a project moves with its data.
     relative: Option<PathBuf>,
+    /// The checksum of the file's text.
+    #[serde(default)]
+    checksum: String,
 }
 
 /// A stack whose name neither the user nor the record has given to its file.
@@ -50,6 +55,8 @@ pub(super) struct Guess {
     pub(super) target: Target,
     /// The file from which a stack of this name was last loaded, if that is known.
     pub(super) earlier_file: Option<PathBuf>,
+    /// Whether the file and the data directory have moved together.
+    pub(super) has_moved_with_data: bool,
     /// The other names under which the file may have been loaded before.
     pub(super) other_names: Vec<String>,
 }
@@ -97,7 +104,31 @@ fn place(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
 
+/// Returns a checksum that ignores line endings, which differ between checkouts.
+fn checksum(text: &str) -> String {
+    format!(
+        "{:032x}",
+        XxHash3_128::oneshot(text.replace('\r', "").as_bytes())
+    )
+}
+
 impl StackFile {
+    /// Returns whether a claim has two of the three signs that it is this file in another place. Another service's file
+    /// can have any one of them.
+    fn resembles(&self, claim: &Claim<'_>) -> bool {
+        let (old, new) = (project(&self.file), project(claim.file));
+        let is_gone = !self.file.is_file();
+        let has_same_directory_name = old.file_name() == new.file_name();
+        let has_same_text = self.checksum == checksum(claim.text)
+            || !is_gone
+                && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes());
+        [is_gone, has_same_directory_name, has_same_text]
+            .into_iter()
+            .filter(|sign| *sign)
+            .count()
+            >= 2
+    }
+
     /// Returns whether `file` is this file, or one of the two is SAM's build of the other.
     fn is_from(&self, file: &Path) -> bool {
         let file = absolute(file);
@@ -210,6 +241,7 @@ impl StackFiles {
                     place,
                     file,
                     relative,
+                    checksum: checksum(claim.text),
                 });
             }
         }
@@ -269,7 +301,7 @@ impl StackFiles {
         (score > 0 && contenders.count() == 1).then(|| best.stack.clone())
     }
 
-    /// Describes what is uncertain about a claim's new `target`. Fails if another project clearly has that stack.
+    /// Describes what is uncertain about a claim's new `target`. Fails if another project's file has that stack.
     fn guess(&self, claim: &Claim<'_>, target: &Target, loaded: &[Target]) -> Result<Guess> {
         let (name, region, path) = (&target.name, &target.region, claim.file.display());
         let recorded = |name: &str| {
@@ -278,7 +310,11 @@ impl StackFiles {
                 .find(|earlier| earlier.stack == name && earlier.place == place(target))
         };
         let holder = recorded(name);
-        if let Some(holder) = holder.filter(|holder| self.is_other_project(holder, claim.file)) {
+        let has_moved_with_data =
+            holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
+        if let Some(holder) =
+            holder.filter(|holder| !has_moved_with_data && !holder.resembles(claim))
+        {
             return Err(position(claim.file, 1).problem(format!(
                 "the data directory has the stack {name} from {}, whose keys this file would share; for a separate \
                  stack, use --seed-file OTHER-NAME@{region}={path}, or for the same stack, --seed-file {name}@{region}={path}",
@@ -303,17 +339,9 @@ impl StackFiles {
             file: claim.file.to_owned(),
             target: target.clone(),
             earlier_file: holder.map(|holder| holder.file.clone()),
+            has_moved_with_data,
             other_names: other_names.cloned().collect(),
         })
-    }
-
-    /// Returns whether `file` can be neither a moved or copied `earlier` file, nor a version beside it.
-    fn is_other_project(&self, earlier: &StackFile, file: &Path) -> bool {
-        earlier.file.is_file()
-            && file.is_file()
-            && project(&earlier.file) != project(file)
-            && !self.has_moved_with_data(earlier, file)
-            && std::fs::read(&earlier.file).ok() != std::fs::read(file).ok()
     }
 }
 

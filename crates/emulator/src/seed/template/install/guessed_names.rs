@@ -1,16 +1,68 @@
 //! Checks the stack names that were guessed against the resources that exist.
 //!
-//! A wrong guess either gives a template another service's keys, or replaces its own with new ones. The first is a
-//! warning, because an upgrade or a moved checkout looks the same and must start. The second is an error, as is an update
-//! of a stack that may be another service's.
+//! A wrong guess either gives a template another service's keys, or replaces its own with new ones. A start fails if the
+//! resources suggest either. Otherwise it warns, because an upgrade or a moved checkout must start. No update follows a guess.
 
-use keyrum_state::Stacks;
+use std::collections::BTreeMap;
+
+use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{KeyId, key_arn};
 
 use super::regions::Regions;
-use crate::seed::template::catalog::Catalog;
+use crate::seed::template::catalog::{Catalog, LoadedStack};
 use crate::seed::template::stack_names::Guess;
-use crate::seed::template::stacks::Target;
+use crate::seed::template::stacks::{KEY, REPLICA_KEY};
+
+/// Returns whether a key exists that the stacks would define if their top-level stack had the name `root`.
+fn has_keys_as(root: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) -> bool {
+    stacks.iter().any(|stack| {
+        let mut target = stack.target();
+        target.name = stack.name.replacen(&stack.root.0, root, 1);
+        let hashes = stack
+            .resources
+            .keys()
+            .map(|id| target.hash(id).to_be_bytes());
+        hashes
+            .flat_map(|bytes| [KeyId::single_region(bytes), KeyId::multi_region(bytes)])
+            .any(|id| {
+                regions
+                    .find(&key_arn(&stack.region, stack.account, id))
+                    .is_some()
+            })
+    })
+}
+
+/// Returns the ARNs of an alias or identity that only `earlier` has, and of one that only `stacks` have, unless they also
+/// share a name. A generated name does not count as shared, because two services may use one logical ID.
+fn contrast<'a>(
+    earlier: &[&'a StackResource],
+    stacks: &[&'a LoadedStack],
+) -> Option<(&'a str, &'a str)> {
+    let mut is_generated = BTreeMap::new();
+    for stack in stacks {
+        let target = stack.target();
+        for (id, resource) in &stack.resources {
+            if ![KEY, REPLICA_KEY].contains(&resource.kind.as_str()) {
+                is_generated.insert(
+                    resource.arn.as_str(),
+                    resource.arn.ends_with(&target.generated_name(id)),
+                );
+            }
+        }
+    }
+    let mut only_earlier = None;
+    for resource in earlier
+        .iter()
+        .filter(|resource| resource.key_id().is_none())
+    {
+        match is_generated.remove(resource.arn.as_str()) {
+            Some(false) => return None,
+            Some(true) => {}
+            None => only_earlier = only_earlier.or(Some(resource.arn.as_str())),
+        }
+    }
+    only_earlier.zip(is_generated.into_keys().next())
+}
 
 /// Returns a warning if the guess takes over an existing stack. `earlier` has the resources of earlier starts.
 pub(super) fn check(
@@ -24,59 +76,56 @@ pub(super) fn check(
     let (account, region) = guess.target.place();
     let flag = |name: &str| format!("--seed-file {name}@{region}={path}");
     let root = (name.clone(), region.clone(), account);
-    // Returns whether a key exists that the template would define under another stack name.
-    let has_keys_as = |other: &str| {
-        catalog
-            .stacks
+    let stacks = Vec::from_iter(catalog.stacks.iter().filter(|stack| stack.root == root));
+    let earlier = Vec::from_iter(
+        earlier
             .iter()
-            .filter(|stack| stack.root == root)
-            .any(|stack| {
-                let target = Target {
-                    name: stack.name.replacen(name.as_str(), other, 1),
-                    ..guess.target.clone()
-                };
-                let hashes = stack
-                    .resources
-                    .keys()
-                    .map(|id| target.hash(id).to_be_bytes());
-                hashes
-                    .flat_map(|bytes| [KeyId::single_region(bytes), KeyId::multi_region(bytes)])
-                    .any(|id| regions.find(&key_arn(region, account, id)).is_some())
-            })
-    };
-    let has_keys = has_keys_as(name);
-    if !has_keys && let Some(other) = guess.other_names.iter().find(|other| has_keys_as(other)) {
+            .filter(|resource| resource.root.as_ref() == Some(&root)),
+    );
+    let has_keys = has_keys_as(name, &stacks, regions);
+    if !has_keys
+        && let Some(other) = guess
+            .other_names
+            .iter()
+            .find(|other| has_keys_as(other, &stacks, regions))
+    {
         return Err(format!(
             "the data directory has the stack {other}, which may come from {path} or another file of that name; load the \
              file that owns its keys with --seed-file {other}@{region}=FILE, or for new keys, use {}",
             flag(name)
         ));
     }
-    if has_keys
-        || earlier
-            .iter()
-            .any(|resource| resource.root.as_ref() == Some(&root))
-    {
-        let source = guess
-            .earlier_file
-            .as_ref()
-            .map_or("a file that was not recorded".into(), |file| {
-                file.to_string_lossy()
-            });
-        let fact = format!("the data directory has the stack {name} from {source}");
-        let separate = format!(
-            "if it belongs to another service, use {}",
-            flag("OTHER-NAME")
-        );
-        if update {
-            return Err(format!(
-                "{fact}; to update that stack from {path}, use {}, or {separate}",
-                flag(name)
-            ));
-        }
-        return Ok(Some(format!(
-            "keyrum: warning: {fact}, and {path} now takes over its keys; {separate}\n"
-        )));
+    if !has_keys && earlier.is_empty() {
+        return Ok(None);
     }
-    Ok(None)
+    let source = guess
+        .earlier_file
+        .as_ref()
+        .map_or("a file that was not recorded".into(), |file| {
+            file.to_string_lossy()
+        });
+    let fact = format!("the data directory has the stack {name} from {source}");
+    let separate = format!(
+        "if it belongs to another service, use {}",
+        flag("OTHER-NAME")
+    );
+    if has_keys
+        && !guess.has_moved_with_data
+        && let Some((old, new)) = contrast(&earlier, &stacks)
+    {
+        return Err(format!(
+            "{fact}, whose keys {path} would share, although it has {new} instead of {old}; {separate}, or for the same \
+             stack, {}",
+            flag(name)
+        ));
+    }
+    if update {
+        return Err(format!(
+            "{fact}; to update that stack from {path}, use {}, or {separate}",
+            flag(name)
+        ));
+    }
+    Ok(Some(format!(
+        "keyrum: warning: {fact}, and {path} now takes over its keys; {separate}\n"
+    )))
 }

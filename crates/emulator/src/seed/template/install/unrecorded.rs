@@ -17,8 +17,7 @@ use super::difference::part;
 use super::identity_update::{arn_if_from_template, parts_of};
 use super::key_update::TAG;
 use super::regions::Regions;
-use crate::seed::template::catalog::{Catalog, LoadedStack};
-use crate::seed::template::stacks::Target;
+use crate::seed::template::catalog::Catalog;
 
 /// One Region's keys, aliases and identities that no API request created.
 #[derive(Default)]
@@ -45,17 +44,6 @@ fn undated_id(identity: &Identity) -> Option<&str> {
         }
         _ => None,
     }
-}
-
-/// Returns the unique ID that a stack gives to the identity with an ARN.
-fn unique_id_in(stack: &LoadedStack, prefix: &str, arn: &str) -> String {
-    let target = Target {
-        name: stack.name.clone(),
-        account: stack.account,
-        region: stack.region.clone(),
-        tags: BTreeMap::new(),
-    };
-    target.unique_id(prefix, arn)
 }
 
 impl Seeded {
@@ -173,7 +161,7 @@ pub(super) async fn find(
             let stack = catalog
                 .stacks
                 .iter()
-                .find(|stack| unique_id_in(stack, &id[..4], &arn) == id);
+                .find(|stack| stack.target().unique_id(&id[..4], &arn) == id);
             let root = stack.map(|stack| stack.root.clone());
             found.insert(StackResource {
                 arn,
