@@ -6,6 +6,8 @@
 //! | Variable in a pattern | Value |
 //! |---|---|
 //! | `{name}`, `{lowercase}`, `{relative}` | The name: unchanged, in lowercase, or without a leading slash |
+//! | `{function}`, `{layer}` | The name, which the template may give as an ARN. A layer's default is its logical ID. |
+//! | `{.PROPERTY}` | A property, without which nothing is derived |
 //! | `{arn:SERVICE}` | A regional ARN up to its resource |
 //! | `{partition}`, `{region}`, `{account}`, `{domain}` | Those of the stack |
 //! | `{hexN}`, `{HEXN}`, `{uuid}` | A generated ID |
@@ -36,6 +38,11 @@ fn lookup(kind: &str, attribute: &str) -> Option<(&'static str, &'static str)> {
         .filter_map(|column| column.split_once('='));
     let (_, pattern) = columns.find(|(names, _)| names.split(',').any(|name| name == attribute))?;
     Some((name_property, pattern))
+}
+
+/// Returns the name at the end of an ARN, or else the whole text.
+fn last_part(text: &str) -> String {
+    text.rsplit(':').next().unwrap_or(text).to_owned()
 }
 
 /// Returns an attribute of a resource, or its `Ref` if `attribute` is empty, if the table has it. `property` evaluates a
@@ -70,12 +77,18 @@ pub(super) fn derive(
             "name" => name()?,
             "lowercase" => name()?.to_lowercase(),
             "relative" => name()?.trim_start_matches('/').to_owned(),
+            "function" => last_part(&name()?),
+            "layer" => last_part(&property(name_property)?.unwrap_or_else(|| resource.id.clone())),
             "partition" => region.partition().to_owned(),
             "region" => region.to_string(),
             "account" => account.to_string(),
             "domain" => target.url_suffix().to_owned(),
             "uuid" => KeyId::single_region(hash.to_be_bytes()).to_string(),
             "path" => property("Path")?.unwrap_or_else(|| "/".to_owned()),
+            _ if let Some(name) = variable.strip_prefix('.') => match property(name)? {
+                Some(value) => value,
+                None => return Ok(None),
+            },
             _ if let Some(service) = variable.strip_prefix("arn:") => {
                 format!("arn:{}:{service}:{region}:{account}:", region.partition())
             }

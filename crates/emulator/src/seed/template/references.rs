@@ -24,7 +24,7 @@ impl<'a> Scope<'a> {
         self.evaluator.overrides.get(&self.stack.target.name, name)
     }
 
-    /// Evaluates one property of a resource. The role of a SAM function also has those of `Globals`.
+    /// Evaluates one property of a resource. A SAM function and its role also have those of `Globals`.
     pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<Node>> {
         let global = self.global(resource, name);
         let node = resource.node.find(&["Properties", name]).or(global);
@@ -32,7 +32,7 @@ impl<'a> Scope<'a> {
         Ok(node.filter(|node| !node.is_null()))
     }
 
-    /// Returns a property in `Globals` that applies to the role of a SAM function.
+    /// Returns a property in `Globals` that applies to a SAM function or its role.
     pub(super) fn global(self, resource: &Resource, name: &str) -> Option<&'a Node> {
         let ignored = resource
             .node
@@ -42,7 +42,9 @@ impl<'a> Scope<'a> {
             .iter()
             .any(|entry| entry.text().is_ok_and(|text| text == "*" || text == name));
         let global = self.stack.template.find(&["Globals", "Function", name]);
-        global.filter(|_| resource.sam_owner == Some(SamOwner::Function) && !is_ignored)
+        let is_function = resource.sam_owner == Some(SamOwner::Function)
+            || resource.kind == "AWS::Serverless::Function";
+        global.filter(|_| is_function && !is_ignored)
     }
 
     fn text_property(self, resource: &Resource, name: &str) -> Result<Option<String>> {

@@ -431,6 +431,20 @@ fn skipped_resources_have_names_and_arns() {
             "'Required=VALUE'",
         ),
         ("S3::Bucket", "BucketName: !Ref It", "It", "'It=VALUE'"),
+        (
+            "Lambda::Alias",
+            "FunctionName: 'arn:aws:lambda:us-east-1:111122223333:function:f', Name: live",
+            "It",
+            "(T, arn:aws:lambda:us-east-1:111122223333:function:f:live)",
+        ),
+        (
+            "Serverless::Function",
+            "FunctionName: f, AutoPublishAlias: live",
+            "It.Alias",
+            ":function:f:live)",
+        ),
+        ("Serverless::Function", "", "It.Alias", "'It.Alias=VALUE'"),
+        ("Serverless::LayerVersion", "", "It", ":layer:It:1)"),
         ("S3::Bucket", "", "It.Arm", "'It.Arm=VALUE'"),
     ] {
         check_attribute(kind, properties, reference, expected);
@@ -446,7 +460,11 @@ fn skipped_resources_have_names_and_arns() {
         {
             check_attribute(
                 columns[0],
-                "",
+                if row.contains("{.") {
+                    "Name: a, StageName: a, AutoPublishAlias: a"
+                } else {
+                    ""
+                },
                 &format!("It.{attribute}").replace(".Ref", ""),
                 "(T, ",
             );
