@@ -10,7 +10,7 @@ use keyrum_types::text;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError};
 
 use super::node::{Map, Node, Position, Result, Value};
-use super::quoted_text;
+use super::repairs;
 use crate::seed::yaml::misread_line;
 
 /// The largest file. CloudFormation accepts 1 MB, but CDK's manifests can be larger.
@@ -41,13 +41,17 @@ pub(in crate::seed) fn is_template(text: &str) -> bool {
     if !MARKERS.iter().any(|marker| text.contains(marker)) {
         return false;
     }
-    let (mut depth, mut has_marker) = (0, text.contains("AWS::"));
+    let (mut depth, mut is_name, mut has_marker) = (0, false, text.contains("AWS::"));
     for (event, _) in Parser::new_from_str(text).map_while(|event| event.ok()) {
+        // The names and values of the top-level mapping alternate.
+        is_name ^= depth == 1 && event.is_node();
         match event {
             Event::MappingStart(..) | Event::SequenceStart(..) => depth += 1,
             Event::MappingEnd | Event::SequenceEnd => depth -= 1,
             // A local-kms file may have any other fields, and a description any text.
-            Event::Scalar(name, ..) if depth == 1 && name.eq_ignore_ascii_case("keys") => {
+            Event::Scalar(name, ..)
+                if depth == 1 && is_name && name.eq_ignore_ascii_case("keys") =>
+            {
                 return false;
             }
             Event::Scalar(name, ..) if depth == 1 => has_marker |= MARKERS.contains(&&*name),
@@ -148,12 +152,12 @@ impl Reader {
             };
             let line = error.marker().line();
             let at = position(file, line);
-            let repaired = quoted_text::indent(&text, &error, FILE_BYTES_MAX);
+            let repaired = repairs::repair(&text, &error, FILE_BYTES_MAX);
             let repaired =
-                repaired.filter(|text| self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok());
+                repaired.filter(|(text, _)| self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok());
             let invalid = || at.problem(parse_errors::simplify_message(&error.info(), &text, line));
-            text = Cow::Owned(repaired.ok_or_else(invalid)?);
-            let warning = "this line continues a quoted text, but is not indented as YAML requires; indent it further";
+            let (repaired, warning) = repaired.ok_or_else(invalid)?;
+            text = Cow::Owned(repaired);
             self.warnings.push((at, warning.to_owned()));
         }
     }

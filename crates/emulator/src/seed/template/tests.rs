@@ -535,6 +535,13 @@ key'
         &[],
         &["app.yaml:4: `KeyPolicy` is unknown"],
     );
+    for value in ["'a-b'#c", "!Join [-, [a, b]]", "\n        |-\n         a-b"] {
+        let template = format!(
+            "Description: Keys\nResources:\n Key:\n  Type: AWS::KMS::Key\n  Properties:\n      Tags:\n      - Key: é\n        Value: {value}\n"
+        );
+        assert!(document::is_template(&template));
+        check(&template, &[], &["(é, a-b)", "YAML requires"]);
+    }
 }
 
 /// Catches a template that AWS would reject but that loads silently, and a warning about one that AWS would deploy.
