@@ -36,20 +36,28 @@ Outputs:
   KeyArn: {Value: !GetAtt Key.Arn}
 ";
 
+const ROLE: &str = "
+Resources:
+  Worker:
+    Type: AWS::IAM::Role
+    Properties:
+      Path: /old/
+      AssumeRolePolicyDocument:
+        Statement: {Effect: Allow, Action: sts:AssumeRole, Principal: {Service: lambda.amazonaws.com}}
+Outputs: {Arn: {Value: !GetAtt Worker.Arn}, Id: {Value: !GetAtt Worker.RoleId}}
+";
+
 async fn start(dir: &Path, version: usize, flags: &[&str]) -> Dev {
     let pieces = TEMPLATE.split("<<").flat_map(|piece| piece.split(">>"));
     let text =
         String::from_iter(pieces.map(|piece| piece.split('|').nth(version).unwrap_or(piece)));
-    std::fs::write(dir.join("app.yaml"), text).unwrap();
+    start_with(dir, &text, &[&["--regions=us-east-1"], flags].concat()).await
+}
+
+async fn start_with(dir: &Path, template: &str, flags: &[&str]) -> Dev {
+    std::fs::write(dir.join("app.yaml"), template).unwrap();
     let [data, file] = ["data", "app.yaml"].map(|name| dir.join(name).display().to_string());
-    let args = [
-        "--nodes=1",
-        "--regions=us-east-1",
-        "--data",
-        &data,
-        "--seed-file",
-        &file,
-    ];
+    let args = ["--nodes=1", "--data", &data, "--seed-file", &file];
     Dev::start(&[&args, flags].concat()).await
 }
 
@@ -186,6 +194,39 @@ async fn every_edit_is_reported_and_applied_on_request() {
     let dev = start(dir.path(), 0, &["--update-stacks"]).await;
     assert_eq!(kms(&dev, "Decrypt", decrypt).await["Plaintext"], "eA==");
     assert!(run(&dev, "identity show OldRole").0);
+}
+
+/// Catches a stack that loses its role through a new path, and a ready file with an ARN or ID that does not exist.
+#[tokio::test]
+async fn a_stack_follows_its_role() {
+    let (dir, update) = (tempfile::tempdir().unwrap(), &["--update-stacks"][..]);
+    let dev = start_with(dir.path(), ROLE, &[]).await;
+    assert!(run(&dev, "identity delete Worker").0);
+    stop(dev).await;
+    for (path, flags, actual) in [
+        ("/a/", update, "/a/"),
+        ("/b/", &[], "/a/"),
+        ("/b/", update, "/b/"),
+        ("/c/", &[], "/b/"),
+    ] {
+        let dev = start_with(dir.path(), &ROLE.replace("/old/", path), flags).await;
+        let (stack, (_, shown)) = (&dev.ready.stacks[0], run(&dev, "identity show Worker"));
+        let [arn, id] = ["Arn", "Id"].map(|name| stack["outputs"][name].as_str().unwrap());
+        assert!(
+            arn.contains(actual) && shown.contains(actual) && shown.contains(id),
+            "{stack}: {shown}"
+        );
+        assert_eq!(stack["resources"]["Worker"]["arn"], arn);
+        stop(dev).await;
+    }
+    let dev = start_with(
+        dir.path(),
+        "AWSTemplateFormatVersion: 2010-09-09\nResources: {}",
+        update,
+    )
+    .await;
+    let (succeeded, listed) = run(&dev, "identity list");
+    assert!(succeeded && !listed.contains("Worker"), "{listed}");
 }
 
 /// Catches a command that does not accept a logical ID, an AWS request that does, and an identity without a date.

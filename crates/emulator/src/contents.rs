@@ -158,12 +158,9 @@ impl InitialContents {
 
 impl Provision for InitialContents {
     fn stacks(&self) -> Vec<serde_json::Value> {
-        let catalog = self.seeds().and_then(SeedFile::catalog);
-        catalog
-            .iter()
-            .flat_map(|catalog| &catalog.stacks)
-            .map(|stack| stack.to_json())
-            .collect()
+        self.seeds()
+            .map(SeedFile::installed_stacks)
+            .unwrap_or_default()
     }
 
     fn needs_services(&self) -> bool {

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_node::progress::Progress;
+use keyrum_runtime::lock;
 use keyrum_service::{KeySeed, SeedError, Service, ServiceError};
 use keyrum_state::State;
 use keyrum_types::Region;
@@ -122,6 +123,16 @@ impl SeedFile {
         }
         let installed = installation.finish().await;
         Ok(summary + &installed.map_err(|cause| failed(start.problem(cause)))?)
+    }
+
+    /// Returns the ready file's entry for each stack that `apply` has installed.
+    pub fn installed_stacks(&self) -> Vec<serde_json::Value> {
+        self.deployment.as_ref().map_or_else(Vec::new, |contents| {
+            lock(&contents.installed)
+                .iter()
+                .map(|stack| stack.to_json())
+                .collect()
+        })
     }
 
     /// Returns whether the cluster may run after `apply` has failed. A template's keys get their policies last, and would

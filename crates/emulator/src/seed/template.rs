@@ -219,6 +219,7 @@ fn translate_stacks(
         final_settings: keys.final_settings,
         report: report.render(stacks),
         catalog: report.catalog,
+        installed: Default::default(),
     };
     Ok((keys.seeds, contents))
 }

@@ -10,9 +10,11 @@
 //! disagree. Without that flag nothing that exists is changed, because a restart must not restore a revoked permission.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_runtime::lock;
 use keyrum_service::{IamTransaction, KeySeed, Service};
 use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, Stacks};
 use keyrum_types::{Region, alias_arn, key_arn};
@@ -22,7 +24,7 @@ use self::difference::{Differences, Notice, label};
 use self::identity_update::{ChangedIds, arn_if_from_template};
 use self::key_update::{KeyUpdate, WantedKey};
 use self::regions::{BATCH_SIZE, Regions};
-use super::catalog::Catalog;
+use super::catalog::{Catalog, LoadedStack};
 use super::keys::FinalSettings;
 use super::node::{Position, Result};
 use super::stack_names::StackFiles;
@@ -48,6 +50,8 @@ pub(in crate::seed) struct StackContents {
     /// The list of loaded and skipped resources.
     pub(super) report: String,
     pub(in crate::seed) catalog: Catalog,
+    /// The catalog's stacks, with the ARNs and IDs that the last installation has found.
+    pub(in crate::seed) installed: Mutex<Vec<LoadedStack>>,
 }
 
 /// One installation of the templates.
@@ -92,7 +96,11 @@ impl<'a> Installation<'a> {
         wait_for_feature_level(nodes).await;
         let regions = Regions::read(nodes).await?;
         let identities = Vec::from_iter(contents.identities.iter().map(|(_, identity)| identity));
-        let wanted = ownership::of_templates(&contents.catalog, &seeds, &identities);
+        let wanted = regions.with_actual_arns(&ownership::of_templates(
+            &contents.catalog,
+            &seeds,
+            &identities,
+        ));
         let (mut earlier, mut notice) = (regions.recorded(), Notice::default());
         let is_first = earlier.is_empty();
         if is_first || earlier.iter().any(|resource| resource.root.is_none()) {
@@ -153,13 +161,7 @@ impl<'a> Installation<'a> {
     /// that concerns no resource.
     pub(in crate::seed) async fn converge(&mut self, start: &Position) -> Result<()> {
         let contents = self.contents;
-        let changed_ids = |regions: &Regions<'_>| {
-            ChangedIds::find(
-                regions.home_state(),
-                contents.identities.iter().map(|(_, identity)| identity),
-            )
-        };
-        let ids = changed_ids(&self.regions);
+        let ids = self.changed_ids();
         let kinds = contents.identities.chunk_by(|(_, one), (_, next)| {
             std::mem::discriminant(one) == std::mem::discriminant(next)
         });
@@ -185,7 +187,7 @@ impl<'a> Installation<'a> {
             .refresh()
             .await
             .map_err(|cause| start.problem(cause))?;
-        let ids = changed_ids(&self.regions);
+        let ids = self.changed_ids();
         for batch in contents.final_settings.chunks(BATCH_SIZE) {
             let results = join_all(
                 batch
@@ -203,6 +205,34 @@ impl<'a> Installation<'a> {
             }
         }
         Ok(())
+    }
+
+    fn changed_ids(&self) -> ChangedIds {
+        let identities = self.contents.identities.iter();
+        ChangedIds::find(
+            self.regions.home_state(),
+            identities.map(|(_, identity)| identity),
+        )
+    }
+
+    /// Returns the stacks with the ARNs and unique IDs of the identities that exist.
+    fn installed_stacks(&self) -> Vec<LoadedStack> {
+        let (mut stacks, ids) = (self.contents.catalog.stacks.clone(), self.changed_ids());
+        let mut arns = BTreeMap::new();
+        for resource in stacks
+            .iter_mut()
+            .flat_map(|stack| stack.resources.values_mut())
+        {
+            let actual = self.regions.actual_arn(&resource.arn);
+            arns.insert(std::mem::replace(&mut resource.arn, actual.clone()), actual);
+        }
+        for output in stacks
+            .iter_mut()
+            .flat_map(|stack| stack.outputs.values_mut())
+        {
+            *output = ids.apply(arns.get(output).unwrap_or(output));
+        }
+        stacks
     }
 
     /// Names the flag in an error that an outdated resource may have caused, such as a new key's deleted principal.
@@ -330,6 +360,10 @@ impl<'a> Installation<'a> {
     /// Handles the resources that the templates no longer have, and returns the summary.
     pub(in crate::seed) async fn finish(mut self) -> Result<String, String> {
         self.regions.refresh().await?;
+        for stacks in [&mut self.wanted, &mut self.recorded] {
+            *stacks = self.regions.with_actual_arns(stacks);
+        }
+        *lock(&self.contents.installed) = self.installed_stacks();
         leftovers::handle(
             &self.regions,
             &self.contents.catalog,

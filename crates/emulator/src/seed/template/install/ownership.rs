@@ -10,7 +10,7 @@ use super::absent_stacks::companions;
 use super::difference::part;
 use super::identity_update::{arn_if_from_template, parts_of};
 use super::key_update::TAG;
-use super::regions::{Existing, Regions, iam_resource};
+use super::regions::{Existing, Regions, resource_name};
 use crate::seed::template::catalog::Catalog;
 
 /// Returns the resources that the templates define.
@@ -35,13 +35,13 @@ pub(super) fn of_templates(
     }
     for identity in identities {
         let arn = arn_if_from_template(identity, "").unwrap_or_default();
-        parts.insert(iam_resource(&arn).to_owned(), parts_of(identity));
+        parts.insert(resource_name(&arn), parts_of(identity));
     }
     let mut stacks = Stacks::default();
     for stack in &catalog.stacks {
         for (logical_id, resource) in &stack.resources {
             let mut parts = parts
-                .remove(iam_resource(&resource.arn))
+                .remove(&resource_name(&resource.arn))
                 .unwrap_or_default();
             if resource.arn.contains(":iam:") {
                 parts.extend(companions(catalog, stack.account));
@@ -66,8 +66,15 @@ pub(super) fn of_identity<'s>(
     identity: &Identity,
 ) -> Option<&'s StackResource> {
     let arn = arn_if_from_template(identity, "")?;
-    let name = iam_resource(&arn);
-    stacks.iter().find(|resource| resource.arn.ends_with(name))
+    let (name, last) = (resource_name(&arn), arn.rsplit('/').next()?);
+    stacks.iter().find(|resource| {
+        // The first test needs no allocation.
+        let end = resource
+            .arn
+            .get(resource.arn.len().saturating_sub(last.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(last))
+            && resource_name(&resource.arn) == name
+    })
 }
 
 /// Returns the `wanted` resources with the parts that `earlier` templates gave them, and the leftovers that still exist.
@@ -100,7 +107,7 @@ pub(super) fn combine(
         let (successor, is_defined) = match (wanted.get(&old.arn), regions.find(&old.arn)) {
             (Some(same), _) => (Some(same), true),
             (None, None) => continue,
-            // An identity's ARN changes with its path.
+            // `--seed-parameter` or a stack of another partition may define the identity now.
             (None, Some(Existing::Identity(identity))) => {
                 let new = by_name.get(&identity.name().lowercased());
                 (new.and_then(|new| of_identity(wanted, new)), new.is_some())

@@ -19,7 +19,7 @@ pub(super) struct Regions<'a> {
     pub(super) states: BTreeMap<Region, Arc<State>>,
     /// The node of the Region that manages the identities.
     home: &'a Service,
-    /// The identities that templates have created, by ARN without the partition.
+    /// The identities that templates have created, by [`resource_name`].
     identities: BTreeMap<String, Identity>,
 }
 
@@ -30,9 +30,16 @@ pub(super) enum Existing<'a> {
     Identity(&'a Identity),
 }
 
-/// Returns `ACCOUNT:RESOURCE` of an IAM ARN. All partitions share the identities.
-pub(super) fn iam_resource(arn: &str) -> &str {
-    arn.split_once(":iam::").map_or(arn, |(_, rest)| rest)
+/// Returns what identifies the resource with an ARN. An identity is the same in every partition, and stays the same if its
+/// path or the case of its name changes.
+pub(super) fn resource_name(arn: &str) -> String {
+    let Some((kind, rest)) = arn
+        .split_once(":iam::")
+        .and_then(|(_, rest)| rest.split_once('/'))
+    else {
+        return arn.to_owned();
+    };
+    format!("{kind}/{}", rest.rsplit('/').next().unwrap_or(rest)).to_ascii_lowercase()
 }
 
 impl<'a> Regions<'a> {
@@ -62,7 +69,7 @@ impl<'a> Regions<'a> {
         }
         let identities = self.home_state().identities().filter_map(|record| {
             let arn = arn_if_from_template(&record.identity, "")?;
-            Some((iam_resource(&arn).to_owned(), record.identity.clone()))
+            Some((resource_name(&arn), record.identity.clone()))
         });
         self.identities = identities.collect();
         Ok(())
@@ -76,7 +83,7 @@ impl<'a> Regions<'a> {
         let Some(parts) = Arn::parse(arn) else {
             return self
                 .identities
-                .get(iam_resource(arn))
+                .get(&resource_name(arn))
                 .map(Existing::Identity);
         };
         let (region, state) = self
@@ -99,6 +106,22 @@ impl<'a> Regions<'a> {
         })
     }
 
+    /// Returns the ARN that a resource has now. That of an identity differs from the template's until a new path is applied.
+    pub(super) fn actual_arn(&self, arn: &str) -> String {
+        let identity = self.identities.get(&resource_name(arn));
+        identity
+            .and_then(|identity| arn_if_from_template(identity, arn.split(':').nth(1)?))
+            .unwrap_or_else(|| arn.to_owned())
+    }
+
+    pub(super) fn with_actual_arns(&self, stacks: &Stacks) -> Stacks {
+        let actual = |resource: &StackResource| StackResource {
+            arn: self.actual_arn(&resource.arn),
+            ..resource.clone()
+        };
+        Vec::from_iter(stacks.iter().map(actual)).into()
+    }
+
     /// Returns the recorded resources. The Regions differ only if one is new or a start was interrupted.
     pub(super) fn recorded(&self) -> Stacks {
         let states = self
@@ -106,7 +129,9 @@ impl<'a> Regions<'a> {
             .values()
             .map(Arc::as_ref)
             .chain([self.home_state()]);
-        Vec::from_iter(states.flat_map(|state| state.stacks().iter().cloned())).into()
+        self.with_actual_arns(
+            &Vec::from_iter(states.flat_map(|state| state.stacks().iter().cloned())).into(),
+        )
     }
 
     /// Makes `stacks` the record of every Region. A Region that has it already gets no log entry.
