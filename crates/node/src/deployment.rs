@@ -80,6 +80,11 @@ pub struct Deployment {
 }
 
 impl Deployment {
+    /// Returns how much longer a cluster may take to settle, because a key can pass through several held states.
+    pub fn hold_allowance(&self) -> Duration {
+        self.hold_transient.unwrap_or_default() * 4
+    }
+
     /// Returns the account of the seed files and of undeclared callers.
     pub fn account(&self) -> AccountId {
         self.account.unwrap_or_else(default_account)

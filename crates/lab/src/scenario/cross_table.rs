@@ -55,7 +55,7 @@ impl Scenario {
             round_trips(link.round_trip_ms + link.jitter_ms) + SETTLING_WITH_LOSS.mul_f64(link.loss)
         });
         self.topology.election_allowance()
-            + self.topology.hold_transient * 4
+            + self.topology.deployment().hold_allowance()
             + round_trips(self.topology.node_round_trip_ms)
             + links.max().unwrap_or_default()
     }

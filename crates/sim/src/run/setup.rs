@@ -123,8 +123,10 @@ impl Run {
             seed: setup.seed,
             script: clients.script,
             operator: Operator::new(setup.world(&cluster.network, operator::HOST)),
-            settling_allowance_ms: scenario
-                .map_or(0, |scenario| millis(scenario.settling_allowance())),
+            settling_allowance_ms: millis(scenario.map_or(
+                setup.deployment.hold_allowance(),
+                Scenario::settling_allowance,
+            )),
             cluster_map: clients.cluster_map,
             time: cluster.time,
             trace: cluster.trace,
