@@ -80,7 +80,8 @@ impl SeedDefaults<'_> {
 #[derive(Debug, thiserror::Error)]
 pub enum SeedFileError {
     /// The file cannot be read.
-    #[error("cannot read the seed file {} ({cause}); nothing was started", file.display())]
+    #[error("cannot read the seed file {} ({cause}); nothing was started. Correct or remove its path in --seed-file, or in \
+             the setting `seed_files`", file.display())]
     Unreadable {
         /// The seed file.
         file: PathBuf,

@@ -52,7 +52,10 @@ pub(super) fn to_document(node: &Node, kind: PolicyKind, report: &mut Report) ->
         PolicyKind::Key => policy.check_strictly(),
         _ => Ok(()),
     });
-    checked.map_err(|error| node.at.problem(format!("the policy is invalid: {error}")))?;
+    checked.map_err(|error| {
+        node.at
+            .problem(format!("the policy is invalid: {error}").trim_end_matches('.'))
+    })?;
     report.note_derived(&policy);
     let statements = policy
         .find(&["Statement"])
