@@ -115,7 +115,7 @@ async fn a_simulated_deployment_is_checked_and_replayed() {
             "./keyrum lab sim --seed 1 --scenario fixtures/own-names.toml",
         )
         .await;
-    let flags = "--minutes 0.25 --region-count 2 --nodes 1 --faults none --seed-file @sa-east-1=fixtures/keys.yaml --account 111122223333";
+    let flags = "--minutes 0.25 --region-count 2 --nodes 1 --faults none --seed-file @sa-east-1=fixtures/keys.yaml --seed-file fixtures/rsa.yaml --account 111122223333";
     project
         .expect(
             0,
@@ -204,6 +204,53 @@ async fn a_guarded_cluster_stays_guarded() {
     let line = line.replace("cluster up", "dev") + " -- true";
     let text = Project::new().expect(0, &line).await;
     assert!(text.contains("now accepts any access key"), "{text}");
+}
+
+/// Catches a start that overwrites the user's topology file or script, or its own new data.
+#[tokio::test]
+async fn a_start_keeps_the_users_files() {
+    let project = Project::new();
+    let topology = "credentials = 'any'\n[[region]]\nname = 'us-east-1'\nnodes = [{ id = 1 }]\n";
+    fs::write(project.0.path().join("original"), topology).unwrap();
+    project
+        .expect(
+            0,
+            "mkdir data; cp original data/topology.toml; echo true > app.sh",
+        )
+        .await;
+    for line in [
+        "cluster up --port 0 --config original --data data",
+        "dev --port 0 --ready-file app.sh -- sh app.sh",
+        "dev --port 0 --data new --ready-file new/cluster.json -- true",
+    ] {
+        let text = project
+            .expect(1, &format!("timeout 60 ./keyrum {line}"))
+            .await;
+        assert!(text.contains("would overwrite"), "{line}: {text}");
+    }
+    let start = "exec ./keyrum cluster up --port 0 --config data/topology.toml --data data --account 111122223333 --ready-file ready";
+    let mut server = project.shell(start).stdout(Stdio::null()).spawn().unwrap();
+    let ready = project.0.path().join("ready");
+    wait::until_true("the ready file", wait::LONG, async || ready.exists()).await;
+    let ready: serde_json::Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
+    let kms = sdk::client(ready["endpoint"].as_str().unwrap(), "us-east-1", "test");
+    let key = kms.create_key().send().await.unwrap().key_metadata.unwrap();
+    assert_eq!(key.aws_account_id(), Some("111122223333"));
+    project
+        .expect(
+            0,
+            "./keyrum cluster stop --data data; cmp original data/topology.toml",
+        )
+        .await;
+    assert!(server.wait().await.unwrap().success());
+}
+
+/// Catches a simulation without a scenario that gives held key states no time to end.
+#[tokio::test]
+async fn a_simulation_waits_for_held_states() {
+    let line =
+        "./keyrum lab sim --seed 1 --nodes 1 --region-count 2 --faults none --hold-transient 15s";
+    Project::new().expect(0, line).await;
 }
 
 /// Catches a seed option of the Rust package that does not reach the cluster.

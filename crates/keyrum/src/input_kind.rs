@@ -33,6 +33,9 @@ const PREFIXES: [(&str, &str); 10] = [
     ("{\"title\":\"", HISTORY),
 ];
 
+/// The extensions of init scripts, and of the programs that a command runs through an interpreter.
+const SCRIPT_EXTENSIONS: [&str; 8] = ["sh", "bash", "py", "js", "cjs", "mjs", "ts", "rb"];
+
 /// The top-level fields of the kinds in YAML or JSON.
 const FIELDS: [(&str, &str); 7] = [
     ("AWSTemplateFormatVersion", TEMPLATE),
@@ -59,6 +62,12 @@ pub(crate) fn of_file(file: &Path) -> Option<&'static str> {
     if is_cluster_data(file) {
         return Some("part of a cluster's data");
     }
+    if SCRIPT_EXTENSIONS
+        .iter()
+        .any(|known| file.extension() == Some(known.as_ref()))
+    {
+        return Some("a script");
+    }
     let mut bytes = Vec::new();
     let read =
         File::open(file).and_then(|file| file.take(SEARCHED_BYTES_MAX).read_to_end(&mut bytes));
@@ -68,7 +77,7 @@ pub(crate) fn of_file(file: &Path) -> Option<&'static str> {
 }
 
 /// Returns whether a cluster has created this file in its data directory. The user may keep other files there.
-fn is_cluster_data(file: &Path) -> bool {
+pub(crate) fn is_cluster_data(file: &Path) -> bool {
     const NAMES: [&str; 7] = [
         "cluster.json",
         "cluster.spare.json",

@@ -6,6 +6,7 @@
 //! DIR/cluster.json              the cluster's ID, Regions, nodes and chosen ports
 //! DIR/cluster.spare.json        a copy of cluster.json, in case that file is lost
 //! DIR/topology.toml             the topology that the nodes of a running `cluster up` use
+//! DIR/run.topology.toml         the same with the flags, if topology.toml is itself the `--config` file
 //! DIR/run.json                  the endpoint, listeners and processes of the running cluster
 //! DIR/domain-key.rotating       the Regions in which a domain key rotation has begun, until all have finished
 //! DIR/certs/                    the cluster's certificate authority and the nodes' certificates,
@@ -72,8 +73,11 @@ pub use test_snapshot::{DataSnapshot, KeyFileContents};
 /// The file that records from which template each stack was loaded.
 pub const STACK_FILES: &str = "stack-files.json";
 
+/// The file with the running nodes' topology, if flags change it and [`TOPOLOGY`] is the user's own file.
+pub const RUN_TOPOLOGY: &str = "run.topology.toml";
+
 use record::{
-    SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,
+    RECORD_FILE, SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,
     restore_record_from_spare, write_record,
 };
 
@@ -182,6 +186,13 @@ impl DataDir {
         } else {
             self.initialize(entropy)
         }
+    }
+
+    /// Returns whether a cluster has been created in a directory, even if its record is damaged.
+    pub fn has_record(root: &Path) -> bool {
+        [RECORD_FILE, SPARE_RECORD_FILE]
+            .iter()
+            .any(|name| root.join(name).exists())
     }
 
     /// Cleans up after a start that failed before any node ran. Does nothing unless the directory was absent or empty

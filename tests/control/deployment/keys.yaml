@@ -5,4 +5,3 @@ keys:
     aliases: [alias/app, alias/old]
     rotation: {days: 90}
     replicas: [{region: us-east-1, aliases: [alias/app]}]
-  - {id: 1234abcd-12ab-34cd-56ef-1234567890ab, spec: RSA_2048, usage: SIGN_VERIFY}

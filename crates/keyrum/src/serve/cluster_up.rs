@@ -4,6 +4,7 @@
 //! that other `keyrum` commands send to its control socket. The endpoint proxies API requests to the nodes.
 
 mod plan;
+mod topology_copy;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -20,10 +21,10 @@ use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_emulator::hooks::READY;
 use keyrum_node::assembly::{attestation_roots, check_data};
-use keyrum_node::data::{DataDir, UnlistedRegions, io_at};
+use keyrum_node::data::{DataDir, RUN_TOPOLOGY, UnlistedRegions};
 use keyrum_node::key_stores::MockKeyStores;
+use keyrum_node::output;
 use keyrum_node::topology::Topology;
-use keyrum_node::{files, output};
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::unlock;
 use keyrum_runtime::World;
@@ -51,14 +52,11 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
     let _ = attestation_roots(topology.attestation_root.as_deref())?;
     let _ = topology.key_stores.load_backends()?;
-    let data_dir = prepare_data_dir(&args, &world, &topology)?;
+    let data_dir = prepare_data_dir(&args, &world, &topology, &text)?;
     let root = data_dir.root().to_owned();
     let unlock_file = args.unlock_args.unlock.as_deref();
     let unlock = unlock::obtain_keys(&world, &data_dir, unlock_file, &mut signals).await?;
-    // Nodes read this copy of the topology, so a restarted node has the same settings even if the original file has
-    // changed.
-    let config = root.join("topology.toml");
-    files::replace(&config, text.as_bytes()).map_err(io_at(&config))?;
+    let config = topology_copy::write(&root, args.config.as_deref(), &text)?;
     let console_access = match data_dir.nodes().first() {
         Some(node) => console::access(&args.console, &topology, &data_dir, node)?,
         None => None,
@@ -128,8 +126,10 @@ fn prepare_data_dir(
     args: &cli::Up,
     world: &World,
     topology: &Topology,
+    text: &str,
 ) -> Result<DataDir, Failure> {
     let data = selection::data_dir_to_start(args.data.as_deref(), topology);
+    topology_copy::check(&data, args.config.as_deref(), text)?;
     let ready_file = args.ready_file.as_deref();
     let data_dir = claim_data_dir(world, &data, topology, UnlistedRegions::Run, ready_file)?;
     // Only a majority of each Region's nodes must still have their data. The others can be replaced while the cluster
@@ -220,6 +220,7 @@ async fn run_until_stopped(
         () = signals.next() => false,
     };
     let _ = std::fs::remove_file(supervisor.data_dir().run_file());
+    let _ = std::fs::remove_file(supervisor.data_dir().root().join(RUN_TOPOLOGY));
     outcome?;
     if !stopped_gracefully {
         return Ok(ExitCode::from(INTERRUPTED));

@@ -9,7 +9,7 @@ use keyrum_node::topology::{Credentials, Topology};
 use keyrum_operator::{exposure, key_files};
 use keyrum_runtime::World;
 
-use crate::Failure;
+use crate::{Failure, input_kind};
 
 /// Claims the data directory `data`, removes a stale ready file, and warns about exposed or incomplete key files.
 pub(super) fn claim_data_dir(
@@ -20,6 +20,14 @@ pub(super) fn claim_data_dir(
     ready_file: Option<&Path>,
 ) -> Result<DataDir, Failure> {
     let data_dir = DataDir::claim(data, topology, unlisted, &*world.entropy);
+    // A new cluster's files did not exist when the command line was checked.
+    if let Ok(data_dir) = &data_dir
+        && let Some(file) = ready_file.filter(|file| input_kind::is_cluster_data(file))
+    {
+        data_dir.discard();
+        let file = file.display();
+        return Err(format!("--ready-file {file}: this would overwrite part of the cluster's data; specify another file").into());
+    }
     // Remove the ready file of an earlier run, unless another process is running the cluster and still owns that file.
     if !matches!(data_dir, Err(DataError::InUse { .. })) {
         remove_ready_file(ready_file)?;

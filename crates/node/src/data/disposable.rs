@@ -11,6 +11,7 @@ const DISPOSABLE: &[&str] = &[
     // The state and output of running processes.
     "lock",
     "run.json",
+    super::RUN_TOPOLOGY,
     "control.sock",
     "*/*/output",
     "*/.domain.key.lock",

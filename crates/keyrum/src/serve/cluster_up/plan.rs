@@ -11,8 +11,13 @@ use crate::serve::layout::{Layout, LayoutFlags, add_missing};
 use crate::{Failure, cli, selection};
 
 /// The line that marks the topology of a cluster that was started without a file.
-const GENERATED: &str =
+pub(super) const GENERATED: &str =
     "# `keyrum cluster up` without --config generates this file at each start.\n";
+
+/// Returns the text of a user's file, which may have begun as a generated one, with the same line numbers.
+pub(super) fn without_marker(text: &str) -> String {
+    text.replace(GENERATED, "\n")
+}
 
 /// The cluster to start.
 pub(super) struct Plan {
@@ -34,8 +39,7 @@ impl Plan {
     }
 
     fn from_file(args: &cli::Up, file: &Path, settings: &str) -> Result<Self, Failure> {
-        // The user's file may have begun as a copy of a generated one.
-        let text = Topology::read_text(file)?.replace(GENERATED, "\n");
+        let text = without_marker(&Topology::read_text(file)?);
         let (topology, text) = Topology::parse_with(file, &text, settings)?;
         let (mut deployment, file) = (topology.deployment(), file.display());
         if !args.deployment.regions.is_empty() && args.deployment.regions != deployment.regions {

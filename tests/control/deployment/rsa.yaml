@@ -1,0 +1,1 @@
+Resources: {Key: {Type: AWS::KMS::Key, Properties: {KeySpec: RSA_2048, KeyUsage: SIGN_VERIFY}}}
