@@ -229,6 +229,34 @@ async fn a_stack_follows_its_role() {
     assert!(succeeded && !listed.contains("Worker"), "{listed}");
 }
 
+/// Catches a Region that starts on first use, and lacks the logical IDs or treats the cluster's identities as new.
+#[tokio::test]
+async fn a_new_region_has_the_deployment() {
+    let dir = tempfile::tempdir().unwrap();
+    let identities = concat!(
+        "--identities=",
+        env!("CARGO_MANIFEST_DIR"),
+        "/../cluster-config/identities.toml"
+    );
+    let dev = start_with(dir.path(), ROLE, &[identities, "--propagation-delay=5m"]).await;
+    let mut errors = Vec::new();
+    for region in ["eu-west-1", "ap-south-1"] {
+        let request =
+            RawRequest::kms("ListKeys", "{}").with_dummy_signature("AKIAI44QH8DHBEXAMPLE", region);
+        errors.push(request.send(&dev.ready.endpoint).await.unwrap().json()["__type"].clone());
+    }
+    // Only a known access key has a signature to check.
+    assert_eq!(errors, ["InvalidSignatureException"; 2]);
+    for line in [
+        "fault kill eu-west-1/1",
+        "fault kill us-east-1/1",
+        "policy explain Worker ListKeys --region ap-south-1",
+    ] {
+        let (succeeded, output) = run(&dev, line);
+        assert!(succeeded, "{line}: {output}");
+    }
+}
+
 /// Catches a command that does not accept a logical ID, an AWS request that does, and an identity without a date.
 #[tokio::test]
 async fn logical_ids_name_roles_and_keys() {

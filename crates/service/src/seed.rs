@@ -17,7 +17,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::MaterialSecret;
 use keyrum_state::{
     AutomaticRotation, Caller, Command, Feature, Key, KeyRef, MaterialVersion, Refusal, SEED_FILE,
-    State, apply_command, command,
+    Stacks, State, apply_command, command,
 };
 use keyrum_types::{
     AccountId, AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
@@ -28,6 +28,8 @@ use tokio::sync::Mutex;
 use crate::CUSTOM_MATERIAL_TAG;
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::{AuditTrace, ReplicateKeyInput, RequestContext, Service, ServiceError};
+
+const STACK_RESOURCES_PER_ENTRY: usize = 64;
 
 /// The description of a key in a seed file.
 pub struct KeySeed {
@@ -422,20 +424,35 @@ impl Service {
         Ok(())
     }
 
-    /// Executes a command for a seed file: as the root user of `account`, or without one as the Region itself.
+    /// Executes a command for a seed file, as the root user of `account`.
     pub async fn execute_for_seed(
         &self,
-        account: Option<AccountId>,
+        account: AccountId,
         command: Command,
     ) -> Result<(), ServiceError> {
-        match account {
-            Some(account) => self
-                .log()
-                .propose(&self.seed_context(account), command)
-                .await
-                .map(drop),
-            None => self.log().propose_as_region(command).await.map(drop),
+        let context = self.seed_context(account);
+        self.log().propose(&context, command).await.map(drop)
+    }
+
+    /// Makes `stacks` the Region's record. If this node has it already, there is no log entry.
+    pub async fn record_stacks(&self, stacks: &Stacks) -> Result<(), ServiceError> {
+        let recorded = self.group().state().stacks().clone();
+        let changed = stacks
+            .iter()
+            .filter(|new| recorded.get(&new.arn) != Some(new));
+        let gone = recorded.iter().filter(|old| stacks.get(&old.arn).is_none());
+        let changes = Vec::from_iter(
+            changed
+                .chain(gone)
+                .map(|resource| (resource.arn.clone(), stacks.get(&resource.arn).cloned())),
+        );
+        for batch in changes.chunks(STACK_RESOURCES_PER_ENTRY) {
+            let command = command::RecordStackResources {
+                changes: batch.to_vec(),
+            };
+            self.log().propose_as_region(command.into()).await?;
         }
+        Ok(())
     }
 
     /// Returns the Region's latest state.

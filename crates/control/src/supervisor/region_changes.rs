@@ -11,15 +11,16 @@ use futures_util::future::join_all;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::descriptors;
+use keyrum_service::PropagationQuery;
 use keyrum_types::Region;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{START_TIMEOUT, SupervisorError};
 use super::{POLL_INTERVAL, Supervisor};
-use crate::clock;
 use crate::discovery::RunningCluster;
 use crate::host::ProcessState;
 use crate::membership::describe_admission;
+use crate::{Failure, clock};
 
 /// How long a running node may take to confirm that it knows a new Region.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,7 +101,39 @@ impl Supervisor {
         let unnotified = self.finish_joining(Some(region)).await?;
         self.write_address_files()?;
         self.wait_for_readiness(self.nodes_of(region)).await;
+        if !is_bootstrapped {
+            let provided = timeout(NOTIFY_TIMEOUT, self.provide_deployment(region)).await;
+            if let Err(cause) = provided.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                output::print_stderr(&format!(
+                    "keyrum: warning: {region} may not know the cluster's identities or logical IDs yet ({cause}); check it \
+                     with `keyrum cluster status`"
+                ));
+            }
+        }
         Ok(unnotified)
+    }
+
+    /// Gives a new Region the stacks' logical IDs, if its nodes are in this process. Also exempts the identities that it
+    /// has received from the propagation delay, because they are not new.
+    async fn provide_deployment(&self, region: &Region) -> Result<(), Failure> {
+        let services = self.host.local_services();
+        let state = services
+            .iter()
+            .map(|node| node.group().state())
+            .find(|state| !state.stacks().is_empty());
+        if let Some((state, node)) = state.zip(services.iter().find(|node| node.region() == region))
+        {
+            node.scheduler().wait_for_latest_feature_level().await;
+            node.record_stacks(state.stacks()).await?;
+        }
+        let query = PropagationQuery {
+            reveal: true,
+            ..PropagationQuery::default()
+        };
+        for node in self.nodes_of(region) {
+            self.admin(&node).propagation(&query).await?;
+        }
+        Ok(())
     }
 
     /// Fails unless this process has the file descriptors to add `new_nodes` to a Region that has `existing_nodes`.

@@ -347,7 +347,7 @@ impl<'a> Installation<'a> {
             if is_unfinished || self.update {
                 for command in update.commands {
                     let executed = self.regions.nodes[region]
-                        .execute_for_seed(Some(key.account), command)
+                        .execute_for_seed(key.account, command)
                         .await;
                     executed.map_err(|error| error.to_string())?;
                 }

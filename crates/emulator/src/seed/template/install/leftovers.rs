@@ -125,7 +125,7 @@ async fn remove(regions: &Regions<'_>, existing: Existing<'_>) -> Result<(), Str
         }
     };
     regions.nodes[region]
-        .execute_for_seed(Some(account), command)
+        .execute_for_seed(account, command)
         .await
         .map_err(|error| error.to_string())
 }

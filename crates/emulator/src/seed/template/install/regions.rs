@@ -5,12 +5,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use keyrum_service::{IamTransaction, Service};
-use keyrum_state::{Identity, Key, KeyRef, StackResource, Stacks, State, command};
+use keyrum_state::{Identity, Key, KeyRef, StackResource, Stacks, State};
 use keyrum_types::{AccountId, AliasName, Arn, Region, Resource};
 
 use super::identity_update::arn_if_from_template;
 
-/// The number of resources in one log entry, and the number that are changed concurrently.
+/// The number of resources that are changed concurrently.
 pub(super) const BATCH_SIZE: usize = 64;
 
 /// One node of each Region, with its state at the last [`refresh`](Self::refresh).
@@ -134,29 +134,12 @@ impl<'a> Regions<'a> {
         )
     }
 
-    /// Makes `stacks` the record of every Region. A Region that has it already gets no log entry.
+    /// Makes `stacks` the record of every Region.
     pub(super) async fn record(&self, stacks: &Stacks) -> Result<(), String> {
-        for (region, state) in &self.states {
-            let changed = stacks
-                .iter()
-                .filter(|new| state.stacks().get(&new.arn) != Some(new));
-            let gone = state
-                .stacks()
-                .iter()
-                .filter(|old| stacks.get(&old.arn).is_none());
-            let change = |resource: &StackResource| {
-                (resource.arn.clone(), stacks.get(&resource.arn).cloned())
-            };
-            let changes = Vec::from_iter(changed.chain(gone).map(change));
-            for batch in changes.chunks(BATCH_SIZE) {
-                let command = command::RecordStackResources {
-                    changes: batch.to_vec(),
-                };
-                let recorded = self.nodes[region]
-                    .execute_for_seed(None, command.into())
-                    .await;
-                recorded.map_err(|error| error.to_string())?;
-            }
+        for node in self.nodes.values() {
+            node.record_stacks(stacks)
+                .await
+                .map_err(|error| error.to_string())?;
         }
         Ok(())
     }
