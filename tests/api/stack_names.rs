@@ -92,6 +92,20 @@ fn a_guessed_name_is_never_silent() {
     assert!(error.contains("would share"), "{error}");
 }
 
+/// Catches an upgrade that fails because of the role that version 1.4 did not generate.
+#[test]
+fn a_state_machines_role_suggests_no_other_service() {
+    let services = Services::new();
+    for kind in ["Function", "StateMachine"] {
+        let text = format!(
+            "Transform: AWS::Serverless-2016-10-31\nResources: {{Key: {{Type: AWS::KMS::Key}}, {kind}: {{Type: AWS::Serverless::{kind}}}}}"
+        );
+        fs::write(services.0.path().join("template.yaml"), text).unwrap();
+        services.shell("rm data/stack-files.json").unwrap();
+        services.start("data", "--seed-file template.yaml").unwrap();
+    }
+}
+
 /// Catches a second service that gets the key of a stack whose file is unknown, and an edited template that does not.
 #[test]
 fn resources_tell_services_apart() {

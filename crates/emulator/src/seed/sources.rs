@@ -149,7 +149,7 @@ impl SeedFile {
         templates: &[TemplateSource<'_>],
         defaults: &SeedDefaults<'_>,
     ) -> Result<(), Problem> {
-        self.stack_files = StackFiles::read(defaults.policy.data.as_deref())?;
+        self.stack_files = StackFiles::read(defaults.policy.data.as_deref(), defaults.parameters)?;
         let home = (defaults.account, defaults.region);
         let (seeds, contents) =
             template::translate(templates, home, defaults.parameters, &mut self.stack_files)?;

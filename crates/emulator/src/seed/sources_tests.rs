@@ -131,6 +131,22 @@ fn only_the_same_file_takes_over_a_stack() {
     }
 }
 
+/// Catches two services with the same template that pass for two checkouts of one.
+#[test]
+fn equal_templates_can_be_two_services() {
+    let text = "Parameters: {Service: {Type: String, Default: a}}
+Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !Ref Service}}}";
+    let (first, second) = ("a/infra/template.yaml", "b/infra/template.yaml");
+    let project = Project::new(&[(first, text), (second, text)]);
+    project.check(first, "<template>");
+    let error = project
+        .read(second, &[("Service".into(), "b".into())])
+        .err();
+    assert!(error.unwrap().contains("would share"));
+    std::fs::create_dir(project.0.path().join(".git")).unwrap();
+    project.check(second, "would share");
+}
+
 /// Catches a value that passes between files in only one order, and a replica that lacks its primary key's spec.
 #[test]
 fn files_share_values_in_any_order() {

@@ -90,6 +90,8 @@ pub struct LoadedResource {
     pub arn: String,
     /// Whether its `DeletionPolicy` keeps the resource when it leaves the template.
     pub is_retained: bool,
+    /// Whether SAM generates the resource for a state machine. Data of version 1.4 lacks such roles.
+    pub is_state_machine_role: bool,
     /// The line of the logical ID.
     pub at: Position,
 }

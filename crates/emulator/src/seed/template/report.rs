@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, LoadedResource, PolicyLines};
 use super::node::{Node, Position};
-use super::stacks::{Resource, Stack};
+use super::stacks::{Resource, SamOwner, Stack};
 
 #[derive(Default, Clone)]
 pub(super) struct Report {
@@ -36,6 +36,7 @@ impl Report {
         let policy = resource.node.find(&["DeletionPolicy"]);
         let loaded = LoadedResource {
             is_retained: policy.is_some_and(|policy| !matches!(policy.text(), Ok("Delete"))),
+            is_state_machine_role: resource.sam_owner == Some(SamOwner::StateMachine),
             kind: resource.kind.clone(),
             arn: arn.to_owned(),
             at: resource.node.at.clone(),

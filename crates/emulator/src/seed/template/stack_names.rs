@@ -10,6 +10,7 @@
 //! that a file has moved, and version 1.4 wrote none. A name that it does not confirm is therefore a
 //! [`Guess`], which the installation checks against the resources that exist.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,6 +48,9 @@ struct StackFile {
     /// The checksum of the file's text.
     #[serde(default)]
     checksum: String,
+    /// The checksum of the seed parameters.
+    #[serde(default)]
+    parameters: String,
 }
 
 /// A stack whose name neither the user nor the record has given to its file.
@@ -55,8 +59,8 @@ pub(super) struct Guess {
     pub(super) target: Target,
     /// The file from which a stack of this name was last loaded, if that is known.
     pub(super) earlier_file: Option<PathBuf>,
-    /// Whether the file and the data directory have moved together.
-    pub(super) has_moved_with_data: bool,
+    /// Whether any change counts as an edit, because the file has moved with the data directory, or is a pipe.
+    pub(super) is_in_place: bool,
     /// The other names under which the file may have been loaded before.
     pub(super) other_names: Vec<String>,
 }
@@ -66,6 +70,8 @@ pub(super) struct Guess {
 pub(in crate::seed) struct StackFiles {
     /// The data directory, unless it is temporary.
     data_dir: Option<PathBuf>,
+    /// The checksum of this start's seed parameters.
+    parameters: String,
     stacks: Vec<StackFile>,
     guesses: Vec<Guess>,
     is_written: AtomicBool,
@@ -100,6 +106,16 @@ fn project(file: &Path) -> PathBuf {
         .collect()
 }
 
+/// A pipe or standard input identifies no project, and JSON cannot hold every path.
+fn is_recordable(file: &Path) -> bool {
+    file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
+}
+
+/// Returns the root of the Git checkout that has a directory.
+fn checkout(dir: &Path) -> Option<&Path> {
+    dir.ancestors().find(|root| root.join(".git").exists())
+}
+
 fn place(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
@@ -115,17 +131,25 @@ fn checksum(text: &str) -> String {
 impl StackFile {
     /// Returns whether a claim has two of the three signs that it is this file in another place. Another service's file
     /// can have any one of them.
-    fn resembles(&self, claim: &Claim<'_>) -> bool {
+    fn resembles(&self, claim: &Claim<'_>, parameters: &str) -> bool {
         let (old, new) = (project(&self.file), project(claim.file));
         let is_gone = !self.file.is_file();
+        // A checkout has two files that differ only in their place if it has two services.
+        if !is_gone && checkout(&old).is_some_and(|root| checkout(&new) == Some(root)) {
+            return false;
+        }
         let has_same_directory_name = old.file_name() == new.file_name();
         let has_same_text = self.checksum == checksum(claim.text)
             || !is_gone
                 && std::fs::read(&self.file).is_ok_and(|bytes| bytes == claim.text.as_bytes());
-        [is_gone, has_same_directory_name, has_same_text]
-            .into_iter()
-            .filter(|sign| *sign)
-            .count()
+        [
+            is_gone,
+            has_same_directory_name,
+            has_same_text && self.parameters == parameters,
+        ]
+        .into_iter()
+        .filter(|sign| *sign)
+        .count()
             >= 2
     }
 
@@ -155,7 +179,10 @@ impl StackFile {
 
 impl StackFiles {
     /// Reads the record of a data directory, which may not exist yet.
-    pub(in crate::seed) fn read(data_dir: Option<&Path>) -> Result<Self> {
+    pub(in crate::seed) fn read(
+        data_dir: Option<&Path>,
+        parameters: &[(String, String)],
+    ) -> Result<Self> {
         let mut stacks = Vec::new();
         if let Some(file) = data_dir
             .map(|dir| dir.join(STACK_FILES))
@@ -167,7 +194,8 @@ impl StackFiles {
             )))?;
         }
         Ok(Self {
-            data_dir: data_dir.map(absolute),
+            data_dir: data_dir.map(|dir| dir.canonicalize().unwrap_or_else(|_| absolute(dir))),
+            parameters: checksum(&format!("{:?}", BTreeSet::from_iter(parameters))),
             stacks,
             ..Self::default()
         })
@@ -233,8 +261,7 @@ impl StackFiles {
             claim.target = target;
             self.stacks
                 .retain(|earlier| earlier.stack != stack || earlier.place != place);
-            // A pipe or standard input identifies no project, and JSON cannot hold every path.
-            if file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin") {
+            if is_recordable(&file) {
                 let relative = self.relative(&file);
                 self.stacks.push(StackFile {
                     stack,
@@ -242,6 +269,7 @@ impl StackFiles {
                     file,
                     relative,
                     checksum: checksum(claim.text),
+                    parameters: self.parameters.clone(),
                 });
             }
         }
@@ -312,8 +340,8 @@ impl StackFiles {
         let holder = recorded(name);
         let has_moved_with_data =
             holder.is_some_and(|holder| self.has_moved_with_data(holder, claim.file));
-        if let Some(holder) =
-            holder.filter(|holder| !has_moved_with_data && !holder.resembles(claim))
+        if let Some(holder) = holder
+            .filter(|holder| !has_moved_with_data && !holder.resembles(claim, &self.parameters))
         {
             return Err(position(claim.file, 1).problem(format!(
                 "the data directory has the stack {name} from {}, whose keys this file would share; for a separate \
@@ -339,7 +367,7 @@ impl StackFiles {
             file: claim.file.to_owned(),
             target: target.clone(),
             earlier_file: holder.map(|holder| holder.file.clone()),
-            has_moved_with_data,
+            is_in_place: has_moved_with_data || !is_recordable(claim.file),
             other_names: other_names.cloned().collect(),
         })
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{KeyId, key_arn};
 
-use super::regions::Regions;
+use super::regions::{Regions, resource_name};
 use crate::seed::template::catalog::{Catalog, LoadedStack};
 use crate::seed::template::stack_names::Guess;
 use crate::seed::template::stacks::{KEY, REPLICA_KEY};
@@ -38,15 +38,13 @@ fn contrast<'a>(
     earlier: &[&'a StackResource],
     stacks: &[&'a LoadedStack],
 ) -> Option<(&'a str, &'a str)> {
-    let mut is_generated = BTreeMap::new();
+    let mut defined = BTreeMap::new();
     for stack in stacks {
         let target = stack.target();
         for (id, resource) in &stack.resources {
             if ![KEY, REPLICA_KEY].contains(&resource.kind.as_str()) {
-                is_generated.insert(
-                    resource.arn.as_str(),
-                    resource.arn.ends_with(&target.generated_name(id)),
-                );
+                let is_generated = resource.arn.ends_with(&target.generated_name(id));
+                defined.insert(resource_name(&resource.arn), (resource, is_generated));
             }
         }
     }
@@ -55,13 +53,16 @@ fn contrast<'a>(
         .iter()
         .filter(|resource| resource.key_id().is_none())
     {
-        match is_generated.remove(resource.arn.as_str()) {
-            Some(false) => return None,
-            Some(true) => {}
+        match defined.remove(&resource_name(&resource.arn)) {
+            Some((_, false)) => return None,
+            Some((_, true)) => {}
             None => only_earlier = only_earlier.or(Some(resource.arn.as_str())),
         }
     }
-    only_earlier.zip(is_generated.into_keys().next())
+    let (only_new, _) = defined
+        .into_values()
+        .find(|(resource, _)| !resource.is_state_machine_role)?;
+    Some((only_earlier?, &only_new.arn))
 }
 
 /// Returns a warning if the guess takes over an existing stack. `earlier` has the resources of earlier starts.
@@ -110,7 +111,7 @@ pub(super) fn check(
         flag("OTHER-NAME")
     );
     if has_keys
-        && !guess.has_moved_with_data
+        && !guess.is_in_place
         && let Some((old, new)) = contrast(&earlier, &stacks)
     {
         return Err(format!(
