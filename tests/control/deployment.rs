@@ -220,6 +220,8 @@ async fn a_start_keeps_the_users_files() {
         .await;
     for line in [
         "cluster up --port 0 --config original --data data",
+        "cluster up --port 0 --config data/topology.toml --data data --enforce-iam",
+        "cluster up --port 0 --data new --ready-file new/topology.toml",
         "dev --port 0 --ready-file app.sh -- sh app.sh",
         "dev --port 0 --data new --ready-file new/cluster.json -- true",
     ] {
@@ -228,21 +230,27 @@ async fn a_start_keeps_the_users_files() {
             .await;
         assert!(text.contains("would overwrite"), "{line}: {text}");
     }
-    let start = "exec ./keyrum cluster up --port 0 --config data/topology.toml --data data --account 111122223333 --ready-file ready";
-    let mut server = project.shell(start).stdout(Stdio::null()).spawn().unwrap();
-    let ready = project.0.path().join("ready");
-    wait::until_true("the ready file", wait::LONG, async || ready.exists()).await;
-    let ready: serde_json::Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
-    let kms = sdk::client(ready["endpoint"].as_str().unwrap(), "us-east-1", "test");
-    let key = kms.create_key().send().await.unwrap().key_metadata.unwrap();
-    assert_eq!(key.aws_account_id(), Some("111122223333"));
-    project
-        .expect(
-            0,
-            "./keyrum cluster stop --data data; cmp original data/topology.toml",
-        )
-        .await;
-    assert!(server.wait().await.unwrap().success());
+    for (flags, kept) in [
+        (
+            "data/topology.toml --seed-file fixtures/rsa.yaml",
+            "topology.toml",
+        ),
+        ("original", "topology.previous.toml"),
+    ] {
+        let start = format!(
+            "exec ./keyrum cluster up --port 0 --data data --ready-file ready --config {flags}"
+        );
+        let mut server = project.shell(&start).stdout(Stdio::null()).spawn().unwrap();
+        let is_ready = async || project.0.path().join("ready").exists();
+        wait::until_true("the ready file", wait::LONG, is_ready).await;
+        project
+            .expect(
+                0,
+                &format!("./keyrum cluster stop --data data; cmp original data/{kept}"),
+            )
+            .await;
+        assert!(server.wait().await.unwrap().success());
+    }
 }
 
 /// Catches a simulation without a scenario that gives held key states no time to end.

@@ -6,7 +6,7 @@
 //! DIR/cluster.json              the cluster's ID, Regions, nodes and chosen ports
 //! DIR/cluster.spare.json        a copy of cluster.json, in case that file is lost
 //! DIR/topology.toml             the topology that the nodes of a running `cluster up` use
-//! DIR/run.topology.toml         the same with the flags, if topology.toml is itself the `--config` file
+//! DIR/topology.previous.toml    the last different topology that a start has replaced
 //! DIR/run.json                  the endpoint, listeners and processes of the running cluster
 //! DIR/domain-key.rotating       the Regions in which a domain key rotation has begun, until all have finished
 //! DIR/certs/                    the cluster's certificate authority and the nodes' certificates,
@@ -73,8 +73,8 @@ pub use test_snapshot::{DataSnapshot, KeyFileContents};
 /// The file that records from which template each stack was loaded.
 pub const STACK_FILES: &str = "stack-files.json";
 
-/// The file with the running nodes' topology, if flags change it and [`TOPOLOGY`] is the user's own file.
-pub const RUN_TOPOLOGY: &str = "run.topology.toml";
+/// The file that keeps the text of [`TOPOLOGY`] when a start replaces it.
+pub const PREVIOUS_TOPOLOGY: &str = "topology.previous.toml";
 
 use record::{
     RECORD_FILE, SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,

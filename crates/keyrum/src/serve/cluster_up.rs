@@ -21,7 +21,7 @@ use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
 use keyrum_emulator::hooks::READY;
 use keyrum_node::assembly::{attestation_roots, check_data};
-use keyrum_node::data::{DataDir, RUN_TOPOLOGY, UnlistedRegions};
+use keyrum_node::data::{DataDir, UnlistedRegions};
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::output;
 use keyrum_node::topology::Topology;
@@ -129,7 +129,7 @@ fn prepare_data_dir(
     text: &str,
 ) -> Result<DataDir, Failure> {
     let data = selection::data_dir_to_start(args.data.as_deref(), topology);
-    topology_copy::check(&data, args.config.as_deref(), text)?;
+    topology_copy::check(&data, args, topology, text)?;
     let ready_file = args.ready_file.as_deref();
     let data_dir = claim_data_dir(world, &data, topology, UnlistedRegions::Run, ready_file)?;
     // Only a majority of each Region's nodes must still have their data. The others can be replaced while the cluster
@@ -220,7 +220,6 @@ async fn run_until_stopped(
         () = signals.next() => false,
     };
     let _ = std::fs::remove_file(supervisor.data_dir().run_file());
-    let _ = std::fs::remove_file(supervisor.data_dir().root().join(RUN_TOPOLOGY));
     outcome?;
     if !stopped_gracefully {
         return Ok(ExitCode::from(INTERRUPTED));

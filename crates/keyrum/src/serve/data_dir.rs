@@ -22,7 +22,8 @@ pub(super) fn claim_data_dir(
     let data_dir = DataDir::claim(data, topology, unlisted, &*world.entropy);
     // A new cluster's files did not exist when the command line was checked.
     if let Ok(data_dir) = &data_dir
-        && let Some(file) = ready_file.filter(|file| input_kind::is_cluster_data(file))
+        && let Some(file) =
+            ready_file.filter(|file| input_kind::is_cluster_data(file) || is_topology_copy(file))
     {
         data_dir.discard();
         let file = file.display();
@@ -36,6 +37,11 @@ pub(super) fn claim_data_dir(
     exposure::warn_about_exposed_files(&data_dir, topology);
     key_files::warn_about_missing_versions(&data_dir);
     Ok(data_dir)
+}
+
+/// Returns whether a file is where `keyrum cluster up` stores a cluster's topology.
+fn is_topology_copy(file: &Path) -> bool {
+    file.ends_with(TOPOLOGY) && file.parent().is_some_and(DataDir::has_record)
 }
 
 /// Warns that `keyrum dev` lifts the restrictions of the topology with which this data directory last ran.

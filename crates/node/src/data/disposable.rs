@@ -11,7 +11,6 @@ const DISPOSABLE: &[&str] = &[
     // The state and output of running processes.
     "lock",
     "run.json",
-    super::RUN_TOPOLOGY,
     "control.sock",
     "*/*/output",
     "*/.domain.key.lock",
@@ -22,6 +21,8 @@ const DISPOSABLE: &[&str] = &[
     // A copy gets its own `.gitignore` files.
     ".gitignore",
     "*/.gitignore",
+    // No node reads it.
+    super::PREVIOUS_TOPOLOGY,
     // Derived from the history.
     "*/*/store/index",
     // Injected faults.

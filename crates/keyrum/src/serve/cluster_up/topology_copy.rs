@@ -3,46 +3,72 @@
 
 use std::path::{Path, PathBuf};
 
-use keyrum_node::data::{DataDir, RUN_TOPOLOGY, TOPOLOGY, io_at};
+use keyrum_node::data::{DataDir, PREVIOUS_TOPOLOGY, TOPOLOGY, io_at};
+use keyrum_node::deployment::Deployment;
 use keyrum_node::files;
 use keyrum_node::topology::Topology;
 
 use super::plan::{GENERATED, without_marker};
-use crate::Failure;
+use crate::{Failure, cli};
 
 fn is_config(copy: &Path, config: Option<&Path>) -> bool {
     let config = config.and_then(|config| config.canonicalize().ok());
     config.is_some() && config == copy.canonicalize().ok()
 }
 
-/// Fails if the directory of a new cluster has another topology in the place of the copy, which is `text`.
-pub(super) fn check(data: &Path, config: Option<&Path>, text: &str) -> Result<(), Failure> {
-    let copy = data.join(TOPOLOGY);
-    let is_own = |existing: String| existing == text || existing.contains(GENERATED);
-    if !copy.exists()
-        || DataDir::has_record(data)
-        || is_config(&copy, config)
-        || Topology::read_text(&copy).is_ok_and(is_own)
-    {
-        return Ok(());
+/// Returns the settings of a deployment that the nodes need. The supervisor loads the seed files.
+fn for_nodes(topology: &Topology) -> Deployment {
+    Deployment {
+        seed_files: Vec::new(),
+        seed_parameters: Vec::new(),
+        ..topology.deployment()
     }
-    Err(format!("the new cluster would overwrite {}; move that file, or choose another directory with --data", copy.display()).into())
 }
 
-/// Stores `text` in the data directory, and returns its file.
+/// Fails if the copy of `topology`, which is `text`, would replace the `--config` file or one that predates the cluster.
+pub(super) fn check(
+    data: &Path,
+    args: &cli::Up,
+    topology: &Topology,
+    text: &str,
+) -> Result<(), Failure> {
+    let copy = data.join(TOPOLOGY);
+    let is_own = |existing: String| existing == text || existing.contains(GENERATED);
+    let remedy = if is_config(&copy, args.config.as_deref()) {
+        if Topology::load(&copy).is_ok_and(|own| for_nodes(&own) == for_nodes(topology)) {
+            return Ok(());
+        }
+        "write the flags' settings into that file, or move it out of the data directory"
+    } else if copy.exists()
+        && !DataDir::has_record(data)
+        && !Topology::read_text(&copy).is_ok_and(is_own)
+    {
+        "move that file, or choose another directory with --data"
+    } else {
+        return Ok(());
+    };
+    Err(format!(
+        "the nodes read {}, so this start would overwrite it; {remedy}",
+        copy.display()
+    )
+    .into())
+}
+
+/// Stores `text` in the data directory, unless the `--config` file is there already. Returns the file.
 pub(super) fn write(data: &Path, config: Option<&Path>, text: &str) -> Result<PathBuf, Failure> {
-    let mut copy = data.join(TOPOLOGY);
-    if is_config(&copy, config) {
-        // A generated file is the user's from now on, so a start without --config must not replace it.
-        let own = Topology::read_text(&copy)?;
-        if own.contains(GENERATED) {
-            files::replace(&copy, without_marker(&own).as_bytes()).map_err(io_at(&copy))?;
+    let store =
+        |file: &Path, text: &str| files::replace(file, text.as_bytes()).map_err(io_at(file));
+    let copy = data.join(TOPOLOGY);
+    let existing = Topology::read_text(&copy).unwrap_or_default();
+    if !is_config(&copy, config) {
+        // The user may have written or edited it.
+        if !existing.is_empty() && existing != text && !existing.contains(GENERATED) {
+            store(&data.join(PREVIOUS_TOPOLOGY), &existing)?;
         }
-        if without_marker(&own) == text {
-            return Ok(copy);
-        }
-        copy = data.join(RUN_TOPOLOGY);
+        store(&copy, text)?;
+    } else if existing.contains(GENERATED) {
+        // The file is the user's from now on, so a start without --config must not replace it.
+        store(&copy, &without_marker(&existing))?;
     }
-    files::replace(&copy, text.as_bytes()).map_err(io_at(&copy))?;
     Ok(copy)
 }
