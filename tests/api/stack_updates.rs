@@ -229,6 +229,45 @@ async fn a_stack_follows_its_role() {
     assert!(succeeded && !listed.contains("Worker"), "{listed}");
 }
 
+/// Catches an update that leaves a role with the ARN that a managed policy had before.
+#[tokio::test]
+async fn a_policy_in_outside_use_keeps_its_arn() {
+    let dir = tempfile::tempdir().unwrap();
+    let template = |path: &str| {
+        ROLE.replace("Outputs:", &format!("  P: {{Type: AWS::IAM::ManagedPolicy, Properties: {{Path: {path}, Roles: [!Ref Worker], \
+            PolicyDocument: {{Statement: {{Effect: Allow, Action: '*', Resource: '*'}}}}}}}}\nOutputs:"))
+    };
+    stop(start_with(dir.path(), &template("/a/"), &[]).await).await;
+    let dev = start_with(dir.path(), &template("/b/"), &["--update-stacks"]).await;
+    let arn = dev.ready.stacks[0]["resources"]["P"]["arn"]
+        .as_str()
+        .unwrap();
+    assert!(arn.contains("/b/"), "{arn}");
+    for action in [
+        "CreateUser".to_owned(),
+        format!("AttachUserPolicy&PolicyArn={arn}"),
+    ] {
+        let request = RawRequest::sts(format!(
+            "Version=2010-05-08&UserName=outside&Action={action}"
+        ));
+        let response = request.send(&dev.ready.endpoint).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+    }
+    stop(dev).await;
+    std::fs::write(dir.path().join("app.yaml"), template("/c/")).unwrap();
+    let line = "dev --port=0 --nodes=1 --data=data --seed-file=app.yaml --update-stacks -- true";
+    let output = Command::new(keyrum())
+        .args(line.split(' '))
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    let text = keyrum_tests::combined_output(&output);
+    assert!(
+        !output.status.success() && text.contains("cannot get a new ARN"),
+        "{text}"
+    );
+}
+
 /// Catches a Region that starts on first use, and lacks the logical IDs or treats the cluster's identities as new.
 #[tokio::test]
 async fn a_new_region_has_the_deployment() {

@@ -36,6 +36,7 @@ mod identity_update;
 mod key_update;
 mod leftovers;
 mod ownership;
+mod policy_arns;
 mod regions;
 mod unrecorded;
 
@@ -133,6 +134,9 @@ impl<'a> Installation<'a> {
             &mut recorded,
             update,
         )?;
+        if update {
+            policy_arns::check(&regions, &identities, &recorded)?;
+        }
         // A new stack has its file even if this start fails. A takeover counts only once it is reported.
         if takeovers.is_empty() {
             files.write()?;
@@ -230,7 +234,10 @@ impl<'a> Installation<'a> {
             .iter_mut()
             .flat_map(|stack| stack.outputs.values_mut())
         {
-            *output = ids.apply(arns.get(output).unwrap_or(output));
+            let items = output
+                .split(',')
+                .map(|item| arns.get(item).map_or(item, String::as_str));
+            *output = ids.apply(&Vec::from_iter(items).join(","));
         }
         stacks
     }

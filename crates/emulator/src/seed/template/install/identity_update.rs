@@ -13,7 +13,7 @@ use super::difference::{Differences, part};
 use super::key_update::TAG;
 
 const INLINE: &str = "inline policy";
-const ATTACHED: &str = "attached policy";
+pub(super) const ATTACHED: &str = "attached policy";
 
 /// Returns the ARN of an identity that a template has created. Its unique ID is hexadecimal, whereas all others are in
 /// base 32. One in 17 million of those looks the same.
