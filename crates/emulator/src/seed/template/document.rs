@@ -27,6 +27,9 @@ const MEMORY_BYTES_MAX: usize = 512 << 20;
 /// What each byte counts toward [`MEMORY_BYTES_MAX`] when a file is parsed again after a repair, which bounds the time.
 const REPARSE_WEIGHT: usize = 8;
 
+/// The number of irregular forms that are repaired in one file. Each repair parses the file again.
+const REPAIRS_MAX: usize = 250;
+
 /// Parses the files of one load, which share a budget.
 #[derive(Default)]
 pub(super) struct Reader {
@@ -145,6 +148,7 @@ impl Reader {
         check_size(file, text.len())?;
         let (start, mut text) = (position(file, 1), Cow::Borrowed(text));
         self.charge(&start, text.len())?;
+        let warnings_max = self.warnings.len() + REPAIRS_MAX;
         loop {
             let error = match events(&text, &start) {
                 Ok(events) => return self.build(&events, &start),
@@ -153,8 +157,10 @@ impl Reader {
             let line = error.marker().line();
             let at = position(file, line);
             let repaired = repairs::repair(&text, &error, FILE_BYTES_MAX);
-            let repaired =
-                repaired.filter(|(text, _)| self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok());
+            let repaired = repaired.filter(|(text, _)| {
+                self.warnings.len() < warnings_max
+                    && self.charge(&at, text.len() * REPARSE_WEIGHT).is_ok()
+            });
             let invalid = || at.problem(parse_errors::simplify_message(&error.info(), &text, line));
             let (repaired, warning) = repaired.ok_or_else(invalid)?;
             text = Cow::Owned(repaired);

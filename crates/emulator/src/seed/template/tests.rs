@@ -542,6 +542,11 @@ key'
         assert!(document::is_template(&template));
         check(&template, &[], &["(é, a-b)", "YAML requires"]);
     }
+    check(
+        &format!("Metadata: [{}]", "-,".repeat(251)),
+        &[],
+        &["app.yaml:1: plain scalar"],
+    );
 }
 
 /// Catches a template that AWS would reject but that loads silently, and a warning about one that AWS would deploy.
