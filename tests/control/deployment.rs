@@ -253,12 +253,35 @@ async fn a_start_keeps_the_users_files() {
     }
 }
 
-/// Catches a simulation without a scenario that gives held key states no time to end.
+/// Catches a plain simulation or a built-in scenario that gives held key states no time to end.
 #[tokio::test]
 async fn a_simulation_waits_for_held_states() {
     let line =
         "./keyrum lab sim --seed 1 --nodes 1 --region-count 2 --faults none --hold-transient 15s";
-    Project::new().expect(0, line).await;
+    let project = Project::new();
+    project.expect(0, line).await;
+    project
+        .expect(
+            0,
+            "./keyrum lab compare --without epochs --hold-transient 2s",
+        )
+        .await;
+}
+
+/// Catches a workload that blames the cluster for Regions that AWS keeps apart.
+#[tokio::test]
+async fn workloads_need_one_partition() {
+    let project = Project::new();
+    fs::write(
+        project.0.path().join("s.toml"),
+        "title = 't'\n[[workload]]\nkind = 'identities'",
+    )
+    .unwrap();
+    for flags in ["", "--scenario s.toml"] {
+        let line = format!("./keyrum lab sim --seed 1 --regions us-east-1,us-gov-west-1 {flags}");
+        let text = project.expect(1, &line).await;
+        assert!(text.contains("one AWS partition"), "{text}");
+    }
 }
 
 /// Catches a seed option of the Rust package that does not reach the cluster.

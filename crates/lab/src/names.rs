@@ -28,6 +28,20 @@ pub fn adopt(deployment: &Deployment) {
     NAMES.set((deployment.regions.clone(), deployment.account()));
 }
 
+/// Fails if the Regions are in several AWS partitions, between which neither keys nor ARNs can pass.
+pub fn require_one_partition(regions: &[Region]) -> Result<(), String> {
+    match regions
+        .iter()
+        .find(|region| region.partition() != regions[0].partition())
+    {
+        Some(other) => Err(format!(
+            "the workload needs Regions of one AWS partition, unlike {} and {other}; choose others with --regions, or use a script",
+            regions[0]
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Returns the Region with this index.
 pub fn region(index: usize) -> Region {
     NAMES.with_borrow(|(regions, _)| regions[index].clone())

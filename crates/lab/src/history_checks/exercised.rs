@@ -167,7 +167,10 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
         .into_iter()
         .filter(|(_, is_served)| !is_served && scenario.workload_tables().next().is_some());
     gaps.extend(idle.map(|(group, _)| {
-        format!("the {group} never received a response; check their `node`, or make the run longer")
+        format!(
+            "the {group} never received a response; check their `node`, or make the run longer, \
+                 because they wait for the workload's keys and any `hold_transient`"
+        )
     }));
     gaps
 }

@@ -142,6 +142,9 @@ impl WorkloadTable {
                     .to_owned(),
             );
         }
+        if kind.is_multi_region() || kind == WorkloadKind::Identities {
+            crate::names::require_one_partition(&topology.deployment().regions)?;
+        }
         if matches!(kind, WorkloadKind::Sessions | WorkloadKind::Families)
             && (self.objects.is_some() || readers.is_some())
         {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use keyrum_emulator::contents::{InitialContents, SeedOptions, SummaryOutput};
-use keyrum_lab::names::{REGIONS, default_regions};
+use keyrum_lab::names::{REGIONS, default_regions, require_one_partition};
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_node::assembly::attestation_roots;
 use keyrum_node::deployment::Deployment;
@@ -37,6 +37,7 @@ pub(super) fn add_to(options: &mut SimOptions, args: &LabSim) -> Result<(), Fail
             options.regions = named.unwrap_or(options.regions);
             options.deployment = with_regions(&args.deployment, options.regions)?;
             options.deployment.regions.truncate(options.regions);
+            require_one_partition(&options.deployment.regions)?;
             options.deployment.clone()
         }
     };
