@@ -104,6 +104,16 @@ pub(super) struct TemplateSource<'a> {
 
 type Translation = (Vec<(Position, KeySeed)>, StackContents);
 
+/// Returns whether the stacks had any such role.
+fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> bool {
+    let is_role =
+        |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
+    stacks
+        .flat_map(|stack| stack.resources.extract_if(.., is_role))
+        .count()
+        > 0
+}
+
 /// Translates one or more templates. A stack that names no account or Region gets those of `home`.
 pub(super) fn translate(
     sources: &[TemplateSource<'_>],
@@ -113,29 +123,31 @@ pub(super) fn translate(
 ) -> Result<Translation> {
     let (overrides, mut report) = (Overrides::new(parameters), Report::default());
     let mut stacks = load_stacks(sources, home, &overrides, files, &mut report)?;
-    let translation =
-        translate_stacks(&stacks, &overrides, home.1, report.clone()).or_else(|problem| {
-            let problem = missing::list_all(&Evaluator::new(&stacks, &overrides), problem);
-            // Version 1.4 generated no roles for state machines, and the templates that it loaded must still load.
-            let is_optional = |_: &String, resource: &mut Resource| {
-                resource.sam_owner == Some(SamOwner::StateMachine)
-            };
-            if stacks
-                .iter_mut()
-                .flat_map(|stack| stack.resources.extract_if(.., is_optional))
-                .count()
-                == 0
-            {
-                return Err(problem);
-            }
-            let warning = format!(
-                "the roles of SAM's state machines are not loaded: {}",
-                problem.text
-            );
-            report.warn(&problem.at, warning.clone());
-            report.catalog.unchecked.push((problem.at.clone(), warning));
-            translate_stacks(&stacks, &overrides, home.1, report).map_err(|_| problem)
-        })?;
+    let mut first_problem = None;
+    let translation = loop {
+        let problem = match translate_stacks(&stacks, &overrides, home.1, report.clone()) {
+            Ok(translation) => break translation,
+            Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
+        };
+        // Version 1.4 generated no roles for state machines, and the templates that it loaded must still load.
+        let in_file = stacks
+            .iter_mut()
+            .filter(|stack| stack.template.at.file == problem.at.file);
+        let whose = if remove_state_machine_roles(in_file) {
+            "this file's"
+        } else if remove_state_machine_roles(stacks.iter_mut()) {
+            "all"
+        } else {
+            return Err(first_problem.unwrap_or(problem));
+        };
+        let warning = format!(
+            "the roles of {whose} state machines are not loaded: {}",
+            problem.text
+        );
+        report.warn(&problem.at, warning.clone());
+        report.catalog.unchecked.push((problem.at.clone(), warning));
+        first_problem.get_or_insert(problem);
+    };
     match missing::unused(&Evaluator::new(&stacks, &overrides)) {
         Some(name) => Err(position(&sources[0].source.path, 1).problem(format!(
             "--seed-parameter {name} is not a parameter, nor another value that a template refers to"

@@ -620,7 +620,7 @@ Resources:
     check(
         &template.replace("abc", "!ImportValue Key"),
         &[],
-        &["warning on line 7: the roles of SAM's state machines are not loaded: Key is not"],
+        &["warning on line 7: the roles of this file's state machines are not loaded: Key is not"],
     );
 }
 
