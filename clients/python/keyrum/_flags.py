@@ -33,14 +33,27 @@ def extract_all(flags: Sequence[str], name: str) -> tuple[list[str], list[str]]:
     return values, others
 
 
+def _parameter_text(value: object) -> str:
+    """Return a value as a template would compare it: `true` instead of `True`, and a list with commas."""
+    if isinstance(value, (list, tuple)):
+        return ",".join(map(_parameter_text, value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
 def for_seeds(files: Sequence[str | os.PathLike[str]], parameters: Mapping[str, str]) -> list[str]:
     """Return the flags that load these seed files."""
     # A single path would otherwise be taken for a sequence of characters.
     paths = [files] if isinstance(files, (str, os.PathLike)) else files
     return [
         *(f"--seed-file={os.fspath(path)}" for path in paths),
-        *(f"--seed-parameter={name}={value}" for name, value in parameters.items()),
+        *(f"--seed-parameter={name}={_parameter_text(value)}" for name, value in parameters.items()),
     ]
+
+
+def override(flags: Sequence[str], closer: Sequence[str]) -> list[str]:
+    """Return both lists of flags. If `closer` has seed files, they replace those of `flags`."""
+    has_seeds = bool(extract_all(closer, "--seed-file")[0])
+    return [*(extract_all(flags, "--seed-file")[1] if has_seeds else flags), *closer]
 
 
 def with_enforcement(flags: Sequence[str], enforce_iam: bool) -> list[str]:

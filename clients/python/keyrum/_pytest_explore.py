@@ -14,7 +14,7 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from ._explorer import Exploration, cluster_arguments, explore, required_selectors
-from ._flags import extract, for_seeds
+from ._flags import for_seeds, override
 from ._program import KeyrumError
 from ._pytest_rerun import rerun_command
 from ._pytest_settings import USED, dev_flags, item_settings, seed_files, session_explore_args, xdist_worker
@@ -146,11 +146,7 @@ def _explore(item: pytest.Item) -> Exploration:
     if regions := config.getini("keyrum_regions"):
         arguments.append(f"--regions={','.join(regions)}")
     flags, explore_args = [*for_seeds(seed_files(config), {}), *dev_flags(config)], item_settings(item).explore_args
-    # The last seed file among the explorer's own arguments replaces all others, so that a marker overrides an option.
-    seed_file, explore_args = extract(explore_args, "--seed-file")
-    if seed_file is not None:
-        flags = [*for_seeds([seed_file], {}), *extract(flags, "--seed-file")[1]]
-    arguments += [*cluster_arguments(flags), *explore_args]
+    arguments += override(cluster_arguments(flags), explore_args)
     try:
         if reports := config.getoption("keyrum_explore_reports"):
             (directory / reports).mkdir(parents=True, exist_ok=True)

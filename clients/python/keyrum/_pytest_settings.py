@@ -109,7 +109,7 @@ def dev_flags(config: pytest.Config) -> list[str]:
 
 def session_explore_args(config: pytest.Config) -> list[str]:
     """Return the explorer arguments that apply to every test."""
-    return [*config.getini("keyrum_explore_args"), *config.getoption("keyrum_explore_arg")]
+    return _flags.override(config.getini("keyrum_explore_args"), config.getoption("keyrum_explore_arg"))
 
 
 @dataclass(frozen=True)
@@ -133,5 +133,5 @@ def item_settings(item: pytest.Item) -> ItemSettings:
         arguments = values.pop("explore_args", [])
         if marker.args or values or not isinstance(arguments, (list, tuple)):
             pytest.fail(f"invalid arguments for the keyrum marker. Usage: {MARKER_HELP}", pytrace=False)
-        explore_args += map(str, arguments)
+        explore_args = _flags.override(explore_args, [*map(str, arguments)])
     return ItemSettings(environment, explore, explore_args)

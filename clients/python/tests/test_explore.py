@@ -16,6 +16,7 @@ import pytest
 
 import keyrum
 from keyrum._explorer import cluster_arguments
+from keyrum._flags import for_seeds, override
 
 # A client without retries. It starts faster than boto3, which matters because each test runs several times.
 CONFTEST = """
@@ -230,6 +231,15 @@ def test_a_marker_replaces_the_seed_file(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(f"import pytest\n{marker}\ndef test_it(keyrum_cluster): pass")
     result = pytester.runpytest_subprocess("--keyrum-explore")
     result.stdout.fnmatch_lines(["keyrum explore: *1 without KMS calls*"])
+
+
+def test_seed_flags_keep_their_meaning() -> None:
+    """Catches a lost seed file of the same level, and a Python value that a template's condition would misread."""
+    closer = ["--seed-file=b", "--seed-file", "c"]
+    assert override(["--seed", "a", "--nodes=1"], closer) == ["--nodes=1", *closer]
+    assert override(closer, ["--nodes=1"]) == [*closer, "--nodes=1"]
+    values = json.loads('{"A": true, "B": ["x", 1]}')
+    assert for_seeds([], values) == ["--seed-parameter=A=true", "--seed-parameter=B=x,1"]
 
 
 def test_dev_flags_become_explorer_arguments() -> None:
