@@ -374,6 +374,10 @@ impl KeyStoreClients {
             .transpose()?;
         let call = call_context.metadata(None);
         let password = self.unseal_store_text(store, &cluster.password)?;
+        // The password may be outdated. If the HSM's responses are being lost, so would its rejections be, and the retries
+        // would lock the user out.
+        client.log_out();
+        client.health(&call).await?;
         Ok(match (client.log_in(&password, &call).await, &next) {
             (Ok(()), Some(next)) => client.change_password(&password, next, &call).await,
             (Err(error), Some(next)) if error.is(ProxyError::IncorrectPassword) => {
