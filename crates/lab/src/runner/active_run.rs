@@ -126,8 +126,10 @@ impl ActiveRun {
             .await;
         }
         self.context.phase.set(Phase::FinalReads);
+        // A client reconnects up to three key stores in turn.
+        let held = self.cluster_access.cluster_map.hold_allowance.get() * 3;
         let final_reads = wait_until_ready(
-            FINAL_READS_TIMEOUT,
+            FINAL_READS_TIMEOUT + held,
             all_clients(|progress| progress.is_finished.get()),
         )
         .await;

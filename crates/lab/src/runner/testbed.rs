@@ -112,9 +112,7 @@ impl<'a> Testbed<'a> {
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*world.entropy);
         let cluster_map = cluster.cluster_map(&scenario.topology.regions());
-        cluster_map
-            .has_quotas
-            .set(deployment.request_quotas.is_some());
+        cluster_map.adopt(&deployment);
         Ok(Self {
             scenario,
             args,

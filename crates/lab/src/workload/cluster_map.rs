@@ -4,9 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyrum_endpoint::ProxyTarget;
 use keyrum_endpoint::api_faults::ApiFaults;
+use keyrum_node::deployment::Deployment;
 use keyrum_types::NodeId;
 
 use crate::names;
@@ -48,6 +50,8 @@ pub struct ClusterMap {
     pub api_faults: Arc<ApiFaults>,
     /// Whether the nodes enforce request quotas. Each does so separately, so the endpoint routes to only one of them.
     pub has_quotas: Cell<bool>,
+    /// How much longer a key or key store may take to reach a stable state.
+    pub(crate) hold_allowance: Cell<Duration>,
     /// The IDs of the keys that existed before the run.
     pub seeded_keys: RefCell<BTreeSet<String>>,
     nodes: RefCell<BTreeMap<NodeLocation, String>>,
@@ -62,6 +66,12 @@ impl ClusterMap {
             regions,
             ..Self::default()
         }
+    }
+
+    /// Tells the clients which of AWS's behavior the cluster emulates.
+    pub fn adopt(&self, deployment: &Deployment) {
+        self.has_quotas.set(deployment.request_quotas.is_some());
+        self.hold_allowance.set(deployment.hold_allowance());
     }
 
     /// Lets clients ask the nodes for the names of a request's key and caller, by which API faults select requests.

@@ -401,9 +401,7 @@ impl RunSetup<'_> {
                 })
             },
         ));
-        cluster_map
-            .has_quotas
-            .set(self.deployment.request_quotas.is_some());
+        cluster_map.adopt(self.deployment);
         cluster_map.set(cluster::api_addresses(cluster.roster.all()));
         cluster_map
     }

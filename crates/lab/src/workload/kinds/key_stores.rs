@@ -493,9 +493,10 @@ impl StoreClient<'_> {
         }
     }
 
-    /// Tries to connect a store until `RECOVERY_TIMEOUT` has passed, and returns whether it succeeded.
+    /// Tries to connect a store until `RECOVERY_TIMEOUT` and its held states have passed, and returns whether it succeeded.
     async fn reconnect(&mut self, store_index: usize) -> bool {
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
+        let deadline =
+            Instant::now() + RECOVERY_TIMEOUT + self.client.api.cluster().hold_allowance.get();
         loop {
             let state = self.connection_state(store_index).await;
             match state.as_deref() {
