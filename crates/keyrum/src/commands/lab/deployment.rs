@@ -16,6 +16,9 @@ use crate::serve::layout::add_missing;
 
 const REMEDY: &str = "list up to three Regions in --regions, or in the scenario's `regions`";
 
+/// The comment with which a built-in script marks where held key states must have ended.
+const HOLD_MARK: &str = " # and for any hold_transient";
+
 /// Checks the deployment of `keyrum lab run`, and prints its warnings.
 pub(crate) fn check(deployment: &Deployment) -> Result<(), Failure> {
     read(deployment)?.require_regions(&deployment.regions, REMEDY)
@@ -48,12 +51,16 @@ pub(super) fn add_to(options: &mut SimOptions, args: &LabSim) -> Result<(), Fail
     Ok(())
 }
 
-/// Moves a mechanism's built-in scenario to a deployment's Regions. Returns the scenario's text, and the deployment with
+/// Adapts a mechanism's built-in scenario to a deployment's Regions and hold. Returns its text, and the deployment with
 /// all Regions that either of them needs.
 pub(super) fn adapt_built_in(
     text: &str,
     deployment: &Deployment,
 ) -> Result<(String, Deployment), Failure> {
+    let text = &match deployment.hold_allowance().as_millis() {
+        0 => text.to_owned(),
+        ms => text.replace(HOLD_MARK, &format!("\nwait {ms}ms")),
+    };
     if deployment.regions.is_empty() && deployment.seed_files.is_empty() {
         return Ok((text.to_owned(), deployment.clone()));
     }
